@@ -168,6 +168,7 @@ mod operations;
 mod pages;
 mod pipe;
 mod portable;
+mod range;
 mod reply;
 mod request_ids;
 mod residency;
@@ -198,6 +199,7 @@ pub use key::{Field, Key};
 pub use lock::{Lock, LockBuilder};
 pub use operations::Expect;
 pub use pages::{Paged, Pages};
+pub use range::{Count, Keys, RowKey};
 pub use reply::{
     Batch, Change, ChangeKind, ChangePage, Checked, Contained, Cursor, Delivery, Found, Got,
     Handle, Lost, Members, Overlap, Page, Path, Receipt, Row, Value, Written,

@@ -9,6 +9,7 @@ mod health;
 mod locks;
 mod naming;
 mod operations;
+mod ranges;
 mod retries;
 mod routing;
 mod sessions;

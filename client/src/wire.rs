@@ -5,10 +5,12 @@
 //!
 //! * `changes.rs`: pages of a change stream.
 //! * `consumers.rs`: replies about named consumers.
+//! * `range.rs`: the check that a node applied the range of a request.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
 pub(crate) mod changes;
 pub(crate) mod consumers;
+pub(crate) mod range;
 pub(crate) mod unanswered;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

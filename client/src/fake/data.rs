@@ -1,5 +1,7 @@
 //! The fake cluster's in-memory data, and the request IDs that deduplicate strong writes.
 
+mod range;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::UNIX_EPOCH;
@@ -446,8 +448,11 @@ impl FakeStore {
             etag: etag(stored.version),
             expires_at_ms: stored.expires_at_ms,
         };
-        let (rows, next_page_token) = page(rows.map(row), r.page_size, &r.page_token)?;
+        let (rows, count) = range::rows(r, rows.map(row))?;
+        let (rows, next_page_token) = page(rows.into_iter(), r.page_size, &r.page_token)?;
         Ok(Reply::Scan(v1::ScanReply {
+            range_applied: r.range.is_some(),
+            count,
             header: None,
             rows,
             read_permille: if next_page_token.is_empty() { 1000 } else { 0 },
@@ -463,8 +468,11 @@ impl FakeStore {
             .range((Bound::Included(from), Bound::Unbounded))
             .take_while(|(name, _)| (&name.0, &name.1, &name.2) == (&r.keyspace, &r.key, &r.sort))
             .filter_map(|(name, _)| name.3.clone());
-        let (elements, next_page_token) = page(elements, r.page_size, &r.page_token)?;
+        let (elements, count) = range::elements(r, elements)?;
+        let (elements, next_page_token) = page(elements.into_iter(), r.page_size, &r.page_token)?;
         Ok(Reply::Members(v1::MembersReply {
+            range_applied: r.range.is_some(),
+            count,
             header: None,
             elements,
             next_page_token,

@@ -6,6 +6,7 @@
 
 mod forwarding;
 mod large_sets;
+mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

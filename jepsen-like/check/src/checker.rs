@@ -28,6 +28,7 @@
 //! - [`linearizable`]: strong operations are linearizable per key.
 //! - [`read_your_writes`], [`monotonic_reads`], [`monotonic_writes`] and [`writes_follow_reads`]: the session
 //!   guarantees, all implemented in `causality.rs`.
+//! - [`ranges`]: scans respect their bounds, order and limit.
 //! - [`request_ids`]: a retried write takes effect at most once.
 //! - [`receipts`] and [`staleness`]: the receipts in replies are accurate.
 //! - [`availability`] and [`resources`]: nodes keep serving during faults, and their resource use is bounded.
@@ -64,6 +65,7 @@ pub mod monotonic_writes;
 mod order;
 pub mod phantom;
 pub mod quotas;
+pub mod ranges;
 pub mod read_your_writes;
 mod receipt;
 pub mod receipts;
@@ -203,6 +205,10 @@ pub const ALL: &[Property] = &[
     Property {
         name: atomic::NAME,
         check: atomic::check,
+    },
+    Property {
+        name: ranges::NAME,
+        check: ranges::check,
     },
     Property {
         name: quotas::NAME,

@@ -12,6 +12,7 @@ use std::io::{self, BufRead, Write};
 use serde::{Deserialize, Serialize};
 
 pub mod events;
+pub mod range;
 #[cfg(test)]
 mod tests;
 

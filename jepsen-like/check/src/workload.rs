@@ -19,6 +19,7 @@ use crate::random::Random;
 
 pub mod further;
 pub mod keyspaces;
+mod ranges;
 #[cfg(test)]
 mod tests;
 
@@ -336,6 +337,11 @@ impl Intent {
     pub fn record(&self, process: u64, session: &str, invoke_ns: u64) -> Record {
         let mut record = Record::invoked(process, self.op, &self.key, self.level, invoke_ns);
         record.value = self.value.clone();
+        // The argument of a scan is its range. A line keeps it in a separate field, because the rows replace the value.
+        if let (Op::Scan, Some(Datum::Json(range))) = (self.op, &self.value) {
+            record.value = None;
+            record.set_range(range.clone());
+        }
         record.session = (self.tie != Tie::None).then(|| session.to_owned());
         record.ack_regions = Some(self.ack_regions).filter(|regions| *regions > 0);
         record
@@ -380,6 +386,8 @@ pub struct Generator {
     made: u64,
     /// Whether some counters are deleted.
     deletes_counters: bool,
+    /// Whether some scans have a range.
+    scans_ranges: bool,
     /// Eventual increments given out, by key.
     bits: BTreeMap<String, u64>,
     /// The number of the newest value seen or written, and its version, by key.
@@ -459,6 +467,7 @@ impl Generator {
             _ => (key(SETS), on_set(random, level, recipe.whole)),
         };
         let (op, value) = self.or_counter_delete(act, serial);
+        let value = value.or_else(|| self.range_for(op, &key));
         let level = further::offered(op, level);
         let writes = op.is_write();
         let identified = recipe.identified.unwrap_or(match level {

@@ -12,5 +12,6 @@ mod certs;
 mod config;
 mod kv;
 mod nodes;
+mod ranges;
 mod streams;
 mod types;

@@ -130,7 +130,7 @@ fn unlisted<'h>(
         .filter(move |(key, kind)| {
             let named = listed.is_some_and(|rows| rows.contains_key(*key));
             let scanned = several.op == Op::Page || *kind == Kind::Register;
-            !named && scanned && several.tells_of(key)
+            !named && scanned && several.tells_of(key) && several.range_covers(key)
         })
 }
 

@@ -184,6 +184,9 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
                 session: 50,
             };
         },
+        Mutant::DescendingScanAscends | Mutant::DescendingPageSkipsRow => {
+            |profile| profile.recipe = Workload::Scan.recipe()
+        }
         Mutant::PageSkipsRow | Mutant::PageNotInToken => {
             |profile| profile.recipe = Workload::Scan.recipe()
         }

@@ -254,7 +254,9 @@ impl World {
             moves: moves::Moves::default(),
             topology,
             rules,
-            generator: Generator::default().with_counter_deletes(profile.upgraded_us == 0),
+            generator: Generator::default()
+                .with_counter_deletes(profile.upgraded_us == 0)
+                .with_ranges(profile.upgraded_us == 0),
             processes,
             open: BTreeMap::new(),
             next_op: 0,

@@ -85,6 +85,13 @@ fn a_part_answers_at_home_and_to_who_is_there() {
         .map(rows),
         [4, 3, 1, 2]
     );
+    // One limit covers the keyspace and its part.
+    for (options, count) in [("", "4"), (" --limit 3", "3"), (" --limit 2", "2")] {
+        let counted = bank.ok(&format!("kv scan profiles --count{options} @de"));
+        assert_eq!(counted.trim(), count);
+    }
+    assert_eq!(rows("profiles --partition-keys"), 4);
+    bank.ends("kv scan profiles de/ada --count @us", 3, "RESIDENCY");
     bank.until("kv scan profiles --region us", 0, "de/eve");
     bank.ends("kv scan profiles @us", 3, "RESIDENCY");
     bank.apply(
