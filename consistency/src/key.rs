@@ -12,14 +12,18 @@
 //! (partition key, sort key, element), and a row is never a prefix of a row with a different key.
 //!
 //! An [internal row](Row::internal) has an empty partition key, which no client can use.
+//!
+//! `key/range.rs` turns the bounds of a query into a range of storage keys.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX};
 
 mod field;
+mod range;
 
 pub use field::{Field, FieldType};
+pub use range::{Bounds, KeyRange, Order};
 
 /// A node: one process with one data directory. Named by the topology, unique in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]

@@ -8,6 +8,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::key::Order;
+
 /// A named part of the store. A batch is atomic over all of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Family {
@@ -93,6 +95,34 @@ pub trait Reader {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged>;
+
+    /// Visits the same pairs as [`Reader::scan`], in the given order.
+    ///
+    /// The default implementation reads the whole range before a descending scan visits its first pair. A store that can iterate
+    /// backwards must override it.
+    ///
+    /// # Errors
+    /// As [`Reader::scan`].
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        if !order.is_descending() {
+            return self.scan(family, from, to, visit);
+        }
+        let mut pairs = Vec::new();
+        self.scan(family, from, to, &mut |key, value| {
+            pairs.push((key.to_vec(), value));
+            ControlFlow::Continue(())
+        })?;
+        let mut pairs = pairs.into_iter().rev();
+        let _ = pairs.try_for_each(|(key, value)| visit(&key, value));
+        Ok(())
+    }
 }
 
 /// The first records of a key range, which a step is about to scan.
@@ -109,6 +139,8 @@ pub struct ScanRange {
     pub records: usize,
     /// The scan also ends when the values that it has taken have this many bytes.
     pub bytes: usize,
+    /// The end of the range at which the scan starts.
+    pub order: Order,
 }
 
 impl ScanRange {
@@ -126,7 +158,14 @@ impl ScanRange {
             to,
             records,
             bytes,
+            order: Order::Ascending,
         }
+    }
+
+    /// The same scan in the given order.
+    #[must_use]
+    pub fn with_order(self, order: Order) -> ScanRange {
+        ScanRange { order, ..self }
     }
 }
 
@@ -138,7 +177,8 @@ pub enum Prefetched {
     Missing,
     /// The records were visited, and there is nothing more to load.
     Complete,
-    /// The records were visited up to a limit of the scan. The range continues at this key.
+    /// The records were visited up to a limit of the scan. An ascending scan continues at this key, and a descending scan
+    /// below it.
     Until(Bytes),
 }
 

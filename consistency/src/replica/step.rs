@@ -2,7 +2,6 @@
 //! so far.
 
 use std::cell::Cell;
-use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::ops::ControlFlow;
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use crate::clock::Now;
 use crate::codec::{DecodeError, Encode};
 use crate::effect::{Effect, Note};
-use crate::key::ShardId;
+use crate::key::{Order, ShardId};
 use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
 
@@ -68,18 +67,30 @@ impl<'a> Turn<'a> {
         to: &Bytes,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    /// Like [`Turn::scan`], in the given order.
+    pub(crate) fn scan_ordered(
+        &self,
+        family: Family,
+        from: &Bytes,
+        to: &Bytes,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
         if from >= to {
             return Ok(());
         }
         let range = (family, from.clone())..(family, to.clone());
-        let mut own = self.written.range(range).peekable();
+        let mut own = order.arrange(self.written.range(range)).peekable();
         if own.peek().is_some() {
             self.showed_own.set(true);
         }
         let mut flow = ControlFlow::Continue(());
         self.reader
-            .scan(family, from, Some(to), &mut |key, stored| {
-                flow = visit_below(&mut own, Some(key), visit);
+            .scan_ordered(family, from, Some(to), order, &mut |key, stored| {
+                flow = visit_before(&mut own, order, Some(key), visit);
                 flow?;
                 flow = match own.next_if(|((_, name), _)| name == key) {
                     Some((_, None)) => ControlFlow::Continue(()),
@@ -89,7 +100,7 @@ impl<'a> Turn<'a> {
                 flow
             })?;
         if flow.is_continue() {
-            let _ = visit_below(&mut own, None, visit);
+            let _ = visit_before(&mut own, order, None, visit);
         }
         Ok(())
     }
@@ -218,17 +229,18 @@ impl<'a> Turn<'a> {
     }
 }
 
-/// The writes of a step that a scan has not passed yet.
-type UnscannedWrites<'a> = Peekable<Range<'a, (Family, Bytes), Option<Bytes>>>;
+/// One of the writes of a step.
+type OwnWrite<'a> = (&'a (Family, Bytes), &'a Option<Bytes>);
 
-/// Visits what `rest` has below `end`, everything when `None`.
-fn visit_below(
-    rest: &mut UnscannedWrites<'_>,
+/// Visits the writes in `rest` that a scan reaches before `end`, or all of them if `end` is `None`.
+fn visit_before<'a>(
+    rest: &mut Peekable<impl Iterator<Item = OwnWrite<'a>>>,
+    order: Order,
     end: Option<&[u8]>,
     visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     while let Some(((_, name), written)) =
-        rest.next_if(|((_, name), _)| end.is_none_or(|end| name < end))
+        rest.next_if(|((_, name), _)| end.is_none_or(|end| order.precedes(name, end)))
     {
         if let Some(written) = written {
             visit(name, written.clone())?;

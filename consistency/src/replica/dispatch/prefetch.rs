@@ -186,10 +186,12 @@ impl Replica {
     fn prefetch_scan(&self, now: Now, scan: &Scan, reads: &mut dyn Prefetcher) {
         let moment = self.clock.moment(now);
         let (mut shown, mut visited, mut bytes) = (0, 0, 0);
-        let (mut from, mut records) = (scan.from.clone(), scan.limit.clamp(1, SCAN_VISITED_MAX));
-        while from < scan.to {
-            let to = Some(scan.to.clone());
-            let range = ScanRange::new(Family::Data, from, to, records, SCAN_BYTES_MAX);
+        let (mut rest, order) = (scan.range(), scan.order());
+        let mut records = scan.limit.clamp(1, SCAN_VISITED_MAX);
+        while !rest.is_empty() {
+            let (from, to) = (rest.start().clone(), Some(rest.end().clone()));
+            let range =
+                ScanRange::new(Family::Data, from, to, records, SCAN_BYTES_MAX).with_order(order);
             let mut is_full = false;
             let prefetched = reads.scan(range, &mut |key, value| {
                 is_full =
@@ -204,7 +206,7 @@ impl Replica {
                 shown += usize::from(is_public && is_found);
             });
             match prefetched {
-                Prefetched::Until(next) if !is_full => from = next,
+                Prefetched::Until(next) if !is_full => rest = rest.remainder(order, next),
                 _ => return,
             }
             records = (records * 4).min(SCAN_VISITED_MAX);

@@ -47,6 +47,9 @@ const OVERLOADED: &str =
 const READ_ONLY: &str = "this region is read-only for the keyspace and cannot reach a region that accepts writes; try \
     another region, or read at level session or eventual";
 
+const NOT_UPGRADED: &str = "this node does not hold a replica of the key, and cannot forward a descending scan until \
+    every node reads stored format 3; try another node, or finish the upgrade";
+
 impl Replica {
     /// Up to which clock value a node's writes to a shard are applied here.
     pub(crate) fn closed_timestamp(&self, shard: ShardId, node: NodeId) -> Hlc {
@@ -441,7 +444,7 @@ impl Replica {
         let target =
             newest.and_then(|(region, _)| self.nearest_in(turn.now.monotonic, *region, shard));
         // Nobody to ask: it goes on waiting until its deadline.
-        if let Some(target) = target {
+        if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
             turn.note(Note::SessionForwarded);
             self.forward(turn, id, target);
         }
@@ -465,6 +468,7 @@ impl Replica {
             .min();
         let why = match target.filter(|_| job.may_forward) {
             _ if self.is_removed() => REMOVED,
+            Some(_) if !self.peers_understand(&job.request.command) => NOT_UPGRADED,
             Some((_, _, node)) => return self.forward(turn, id, node),
             None if placement.readers().contains(self.me.node) => READ_ONLY,
             None => {
@@ -472,6 +476,12 @@ impl Replica {
             }
         };
         self.refuse(turn, id, Reason::NotHere, why);
+    }
+
+    /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
+    fn peers_understand(&self, command: &Command) -> bool {
+        let descends = matches!(command, Command::Scan(scan) if scan.order().is_descending());
+        !descends || self.writes_format_3()
     }
 
     /// Hands a repeated write to the node that took its first attempt.
