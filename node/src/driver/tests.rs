@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
-use hansa_consistency::key::{ClusterId, KeyspaceId, RegionId, Row};
+use hansa_consistency::key::{ClusterId, KeyspaceId, Order, RegionId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::replica::Retention;
@@ -44,6 +44,8 @@ struct TestStore {
     disk: Mutex<Disk>,
     changed: Condvar,
     syncs: AtomicUsize,
+    /// The records that descending scans have read.
+    descended: AtomicUsize,
     gate: Gate,
 }
 
@@ -56,6 +58,7 @@ impl TestStore {
             disk: Mutex::new(Disk::Works),
             changed: Condvar::new(),
             syncs: AtomicUsize::new(0),
+            descended: AtomicUsize::new(0),
             gate: Gate::default(),
         })
     }
@@ -119,8 +122,26 @@ impl View for TestStore {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
+        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_each_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
         self.read()?;
-        let scanned = self.inner.scan_each(family, from, to, visit);
+        let mut counted = |key: &[u8], value: Result<Bytes, StoreError>| {
+            self.descended
+                .fetch_add(usize::from(order.is_descending()), Ordering::SeqCst);
+            visit(key, value)
+        };
+        let scanned = self
+            .inner
+            .scan_each_ordered(family, from, to, order, &mut counted);
         self.gate.pass(Access::Scan, family, from);
         scanned
     }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Weak;
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family, Reader};
 
 /// A reader whose scans end early when nobody wants the result any more. What they gave until then is not all, but
@@ -26,11 +27,22 @@ impl Reader for CancellableReader<'_> {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
         let mut each = |key: &[u8], value: Bytes| match self.by.strong_count() {
             0 => ControlFlow::Break(()),
             _ => visit(key, value),
         };
-        self.reader.scan(family, from, to, &mut each)
+        self.reader.scan_ordered(family, from, to, order, &mut each)
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -178,12 +179,13 @@ fn scan(
     family: Family,
     from: &[u8],
     to: Option<&[u8]>,
+    order: Order,
     visit: &mut VisitEach<'_>,
 ) -> Result<(), StoreError> {
     if to.is_some_and(|to| to <= from) {
         return Ok(());
     }
-    raw.scan(family, from, to, &mut |key, record| {
+    raw.scan(family, from, to, order, &mut |key, record| {
         visit(key, record::unwrap(keys, family, key, record))
     })
 }
@@ -200,7 +202,19 @@ impl<R: RawStore> View for Checked<R> {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        scan(&self.raw, self.keys.as_deref(), family, from, to, visit)
+        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_each_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
+        let keys = self.keys.as_deref();
+        scan(&self.raw, keys, family, from, to, order, visit)
     }
 }
 
@@ -223,7 +237,19 @@ impl View for CheckedView {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        scan(&*self.raw, self.keys.as_deref(), family, from, to, visit)
+        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_each_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
+        let keys = self.keys.as_deref();
+        scan(&*self.raw, keys, family, from, to, order, visit)
     }
 }
 

@@ -41,6 +41,7 @@ use fjall::compaction::filter::Factory;
 use fjall::{
     AbstractTree as _, CompressionType, Database, Keyspace, PersistMode, Readable, Snapshot,
 };
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family, Write};
 
 use self::filter::Filter;
@@ -278,9 +279,10 @@ impl RawView for FjallStore {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.view().scan(family, from, to, visit)
+        self.view().scan(family, from, to, order, visit)
     }
 }
 
@@ -422,6 +424,7 @@ impl RawView for FjallView {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         // The engine has no empty keys, not even as bounds.
@@ -430,11 +433,12 @@ impl RawView for FjallView {
             from => Bound::Included(from),
         };
         let to = to.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut pairs = guarded(Engine::Fjall, || {
+        let pairs = guarded(Engine::Fjall, || {
             Ok(self
                 .snapshot
                 .range::<&[u8], _>(&self.families[family as usize], (from, to)))
         })?;
+        let mut pairs = order.arrange(pairs);
         // The visitor runs outside the guard: its panics are its caller's.
         while let Some((key, value)) = guarded(Engine::Fjall, || {
             let pair = pairs.next().map(fjall::Guard::into_inner).transpose();

@@ -5,6 +5,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 
 use super::StoreError;
@@ -38,9 +39,10 @@ impl RawView for MemoryStore {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.view().scan(family, from, to, visit)
+        self.view().scan(family, from, to, order, visit)
     }
 }
 
@@ -95,10 +97,12 @@ impl RawView for MemoryView {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let to = to.map_or(Bound::Unbounded, Bound::Excluded);
-        for (key, value) in self.0[family as usize].range::<[u8], _>((Bound::Included(from), to)) {
+        let pairs = self.0[family as usize].range::<[u8], _>((Bound::Included(from), to));
+        for (key, value) in order.arrange(pairs) {
             if visit(key, value.clone()) == ControlFlow::Break(()) {
                 break;
             }

@@ -5,12 +5,13 @@
 //! reports the newest pending group that a read touched. See [`crate::driver`] for an example.
 
 use std::cell::{Cell, RefCell};
-use std::collections::btree_map::{Entry, Range};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
 
 use super::{StoreError, View};
@@ -129,19 +130,17 @@ impl<'a> Overlay<'a> {
     }
 }
 
-/// The pending rows of a scan that were not visited yet.
-type RemainingRows<'a> = Peekable<Range<'a, Bytes, PendingWrite>>;
-
 impl Overlay<'_> {
-    /// Visits the pending rows of `rest` below `end`, all when `None`.
-    fn visit_below(
+    /// Visits the pending rows in `rest` that a scan reaches before `end`, or all of them if `end` is `None`.
+    fn visit_before<'r>(
         &self,
-        rest: &mut RemainingRows<'_>,
+        rest: &mut Peekable<impl Iterator<Item = (&'r Bytes, &'r PendingWrite)>>,
+        order: Order,
         end: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         while let Some((key, newest)) =
-            rest.next_if(|(key, _)| end.is_none_or(|end| key[..] < *end))
+            rest.next_if(|(key, _)| end.is_none_or(|end| order.precedes(key, end)))
         {
             if let Some(value) = self.newest(newest) {
                 visit(key, value.clone())?;
@@ -167,6 +166,17 @@ impl Reader for Overlay<'_> {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
         if to.is_some_and(|to| to <= from) {
             return Ok(());
         }
@@ -175,30 +185,32 @@ impl Reader for Overlay<'_> {
             to.map_or(Bound::Unbounded, Bound::Excluded),
         );
         let rows = &self.pending.rows[family as usize];
-        let mut rest = rows.range::<[u8], _>(range).peekable();
+        let mut rest = order.arrange(rows.range::<[u8], _>(range)).peekable();
         let mut flow = ControlFlow::Continue(());
         let mut outcome = Ok(());
-        let scanned = self.store.scan_each(family, from, to, &mut |key, stored| {
-            flow = self.visit_below(&mut rest, Some(key), visit);
-            flow?;
-            // A pending write hides what is stored, even a damaged record.
-            flow = match (rest.next_if(|(pending, _)| **pending == *key), stored) {
-                (Some((_, newest)), _) => match self.newest(newest) {
-                    Some(value) => visit(key, value.clone()),
-                    None => ControlFlow::Continue(()),
-                },
-                (None, Ok(value)) => visit(key, value),
-                (None, Err(error)) => {
-                    outcome = Err(self.damaged(family, key, error));
-                    ControlFlow::Break(())
-                }
-            };
-            flow
-        });
+        let scanned = self
+            .store
+            .scan_each_ordered(family, from, to, order, &mut |key, stored| {
+                flow = self.visit_before(&mut rest, order, Some(key), visit);
+                flow?;
+                // A pending write hides what is stored, even a damaged record.
+                flow = match (rest.next_if(|(pending, _)| **pending == *key), stored) {
+                    (Some((_, newest)), _) => match self.newest(newest) {
+                        Some(value) => visit(key, value.clone()),
+                        None => ControlFlow::Continue(()),
+                    },
+                    (None, Ok(value)) => visit(key, value),
+                    (None, Err(error)) => {
+                        outcome = Err(self.damaged(family, key, error));
+                        ControlFlow::Break(())
+                    }
+                };
+                flow
+            });
         scanned.map_err(|error| self.damaged(family, b"", error))?;
         outcome?;
         if flow.is_continue() {
-            let _ = self.visit_below(&mut rest, None, visit);
+            let _ = self.visit_before(&mut rest, order, None, visit);
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 
 use super::{Engine, StoreError};
@@ -31,12 +32,13 @@ pub(super) trait RawView: Send + Sync {
     /// The bytes under `key`. Kept, they keep nothing else in memory that is much larger.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// The pairs of one moment, in order. `visit` may call the store.
+    /// The pairs of one moment, in the given order. `visit` may call the store.
     fn scan(
         &self,
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError>;
 }

@@ -8,6 +8,7 @@
 //!   therefore splits values into chunks, uses the largest segment size, and fails a sync if a blob exists anyway.
 //!   [`SEGMENT_BYTES`] has the calculation.
 //! - The engine has no snapshots. `sled/snapshot.rs` emulates them.
+//! - The engine's backward iterator can loop forever. `sled/descending.rs` replaces it.
 //! - The engine panics on damaged files. The adapter catches panics around every call.
 //!
 //! ```text
@@ -15,6 +16,7 @@
 //! chunk key:  family u8 + 0x80  | key | index u32 BE ->  chunk
 //! ```
 
+mod descending;
 mod snapshot;
 
 use std::fs::{self, File};
@@ -24,6 +26,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family, Write};
 use sled::{Db, IVec};
 
@@ -278,9 +281,10 @@ impl RawView for SledStore {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.view().scan(family, from, to, visit)
+        self.view().scan(family, from, to, order, visit)
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Prefetched, Prefetcher, ScanRange};
 
 use super::Ticket;
@@ -51,6 +52,8 @@ struct Page {
     from: Bytes,
     /// The first key that the page does not cover, or `None` for the end of the family.
     end: Option<Bytes>,
+    /// The order of the read. A read that stops early moves `end` if it is ascending, and `from` if it is descending.
+    order: Order,
     /// Set until the read has ended. Until then, `records` holds only writes.
     load: Option<LoadId>,
     /// Whether the read stopped at a limit, so that a further page can continue it.
@@ -66,9 +69,35 @@ impl Page {
             && self.end.as_deref().is_none_or(|end| key < end)
     }
 
+    /// Whether a scan of this range can start in the page.
+    fn starts(&self, family: Family, from: &[u8], to: Option<&[u8]>, order: Order) -> bool {
+        if !order.is_descending() {
+            return self.spans(family, from);
+        }
+        let reaches = |end: &[u8]| to.is_some_and(|to| to <= end);
+        self.family == family
+            && to.is_none_or(|to| self.from[..] < *to)
+            && self.end.as_deref().is_none_or(reaches)
+    }
+
+    /// Whether the page was requested for this scan.
+    fn is_for(&self, range: &ScanRange) -> bool {
+        let has_same_start = match self.order.is_descending() {
+            true => self.end == range.to,
+            false => self.from == range.from,
+        };
+        self.family == range.family && self.order == range.order && has_same_start
+    }
+
     /// Adds the result of the read, except for the records that were written in the meantime.
     fn fill(&mut self, loaded: Vec<(Bytes, Bytes)>, end: RangeEnd) {
-        if end != RangeEnd::Complete {
+        if end != RangeEnd::Complete && self.order.is_descending() {
+            // A read without any record leaves the page empty.
+            let last = loaded.last().map(|(key, _)| key.clone());
+            let covered = last.unwrap_or_else(|| self.end.get_or_insert_default().clone());
+            self.records.retain(|key, _| *key >= covered);
+            self.from = covered;
+        } else if end != RangeEnd::Complete {
             let after_last = loaded.last().map(|(key, _)| [&key[..], &[0]].concat());
             let covered = after_last.map_or_else(|| self.from.clone(), Bytes::from);
             self.records.retain(|key, _| *key < covered);
@@ -145,6 +174,7 @@ impl Cache {
                     family: range.family,
                     from: range.from.clone(),
                     end: range.to.clone(),
+                    order: range.order,
                     load: Some(fresh),
                     has_more: false,
                     records: BTreeMap::new(),
@@ -279,20 +309,22 @@ impl Prefetcher for Plan<'_> {
         if range.to.as_ref().is_some_and(|to| *to <= range.from) {
             return Prefetched::Complete;
         }
-        let mut pages = self.pages.iter();
-        let page = pages.find(|page| page.family == range.family && page.from == range.from);
+        let page = self.pages.iter().find(|page| page.is_for(&range));
         let Some(page) = page.filter(|page| page.load.is_none()) else {
             if self.ranges && self.pages.len() + self.missing.len() < EVENT_PAGES_MAX {
                 self.missing.push(Read::Range(range));
             }
             return Prefetched::Missing;
         };
-        for (key, value) in &page.records {
+        for (key, value) in range.order.arrange(page.records.iter()) {
             if let Some(value) = value {
                 visit(key, value);
             }
         }
         match &page.end {
+            _ if page.has_more && page.order.is_descending() => {
+                Prefetched::Until(page.from.clone())
+            }
             Some(end) if page.has_more => Prefetched::Until(end.clone()),
             _ => Prefetched::Complete,
         }
@@ -334,14 +366,31 @@ impl View for CachedView<'_> {
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        let is_past = |key: &[u8]| to.is_some_and(|to| to <= key);
-        let mut next = from;
-        while let Some(page) = covering(self.pages, family, next) {
-            let rest = (Bound::Included(next), Bound::Unbounded);
-            for (key, value) in page.records.range::<[u8], _>(rest) {
-                if is_past(key) {
-                    return Ok(());
-                }
+        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_each_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut VisitEach<'_>,
+    ) -> Result<(), StoreError> {
+        let (mut from, mut to) = (from, to);
+        loop {
+            if to.is_some_and(|to| to <= from) {
+                return Ok(());
+            }
+            let mut loaded = self.pages.iter().filter(|page| page.load.is_none());
+            let Some(page) = loaded.find(|page| page.starts(family, from, to, order)) else {
+                break;
+            };
+            let rest = (
+                Bound::Included(from),
+                to.map_or(Bound::Unbounded, Bound::Excluded),
+            );
+            for (key, value) in order.arrange(page.records.range::<[u8], _>(rest)) {
                 if let Some(value) = value
                     && visit(key, Ok(value.clone())).is_break()
                 {
@@ -349,15 +398,18 @@ impl View for CachedView<'_> {
                 }
             }
             match page.end.as_deref() {
-                Some(end) if !is_past(end) => next = end,
-                _ => return Ok(()),
+                _ if order.is_descending() => to = Some(&page.from[..]),
+                Some(end) => from = end,
+                None => return Ok(()),
             }
         }
         let (begun, mut records) = (Instant::now(), 0);
-        self.store.scan_each(family, next, to, &mut |key, value| {
+        let mut counted = |key: &[u8], value: Result<Bytes, StoreError>| {
             records += 1;
             visit(key, value)
-        })?;
+        };
+        self.store
+            .scan_each_ordered(family, from, to, order, &mut counted)?;
         let took = begun.elapsed();
         lock(&self.state).meter.on_driver_read(took, records);
         Ok(())
@@ -381,6 +433,10 @@ mod tests {
         vec![rng.random_range(1..12_u8)].into()
     }
 
+    fn order(rng: &mut StdRng) -> Order {
+        [Order::Ascending, Order::Descending][rng.random_range(0..2)]
+    }
+
     /// Reads like the pool. A range may end early, as after a limit or an error.
     fn execute(store: &dyn View, read: &Read, rng: &mut StdRng) -> Outcome {
         let range = match read {
@@ -396,6 +452,9 @@ mod tests {
         store
             .scan(range.family, &range.from, to, &mut visit)
             .unwrap();
+        if range.order.is_descending() {
+            records.reverse();
+        }
         let end = [RangeEnd::Complete, RangeEnd::Limit, RangeEnd::Failed];
         let end = end[rng.random_range(0..end.len())];
         if end != RangeEnd::Complete {
@@ -407,7 +466,7 @@ mod tests {
     /// Interleaves writes, commits, loads and releases at random, and compares every read with a model.
     #[test]
     fn a_step_reads_the_newest_values_in_every_order_of_loads_and_writes() {
-        for seed in 0..60 {
+        for seed in 0..120 {
             let rng = &mut StdRng::seed_from_u64(seed);
             let family = [Family::Data, Family::Log][seed as usize % 2];
             let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
@@ -441,7 +500,8 @@ mod tests {
                             false => {
                                 let to = rng.random_bool(0.5).then(|| vec![9_u8].into());
                                 let from = vec![rng.random_range(0..9_u8)].into();
-                                Read::Range(ScanRange::new(family, from, to, 9, 999))
+                                let range = ScanRange::new(family, from, to, 9, 999);
+                                Read::Range(range.with_order(order(rng)))
                             }
                         };
                         if cache.hold(ticket, &read, LoadId(round)) == Some(LoadId(round)) {
@@ -473,8 +533,12 @@ mod tests {
                     scanned.push((Bytes::copy_from_slice(key), value));
                     ControlFlow::Continue(())
                 };
-                overlay.scan(family, &from, None, &mut visit).unwrap();
-                let expected = model.range(from..);
+                let (to, order) = (rng.random_bool(0.5).then(|| key(rng)), order(rng));
+                overlay
+                    .scan_ordered(family, &from, to.as_deref(), order, &mut visit)
+                    .unwrap();
+                let expected = order.arrange(model.range(from..));
+                let expected = expected.filter(|(key, _)| to.as_ref().is_none_or(|to| *key < to));
                 let expected = expected.filter_map(|(key, it)| Some((key.clone(), it.clone()?)));
                 assert_eq!(scanned, expected.collect::<Vec<_>>(), "seed {seed}");
             }

@@ -18,7 +18,7 @@ use hansa_consistency::port::{Family, ScanRange};
 use crate::driver::mailbox::Mailbox;
 use crate::limits::PREFETCH_THREADS_MAX;
 use crate::lock::lock;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// Identifies one read on the pool. A driver never uses a number twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -192,7 +192,11 @@ impl Shared {
     /// Reads up to the limits of a range, and one record more.
     fn read_range(&self, range: &ScanRange) -> Outcome {
         let (mut records, mut bytes, mut end) = (Vec::new(), 0, RangeEnd::Complete);
-        let mut visit = |key: &[u8], value: Bytes| {
+        let mut visit = |key: &[u8], value: Result<Bytes, StoreError>| {
+            let Ok(value) = value else {
+                end = RangeEnd::Failed;
+                return ControlFlow::Break(());
+            };
             let is_last = records.len() >= range.records || bytes >= range.bytes;
             bytes += value.len();
             records.push((Bytes::copy_from_slice(key), value));
@@ -202,8 +206,10 @@ impl Shared {
             }
             ControlFlow::Continue(())
         };
-        let to = range.to.as_deref();
-        let scanned = self.store.scan(range.family, &range.from, to, &mut visit);
+        let (family, to, order) = (range.family, range.to.as_deref(), range.order);
+        let scanned = self
+            .store
+            .scan_each_ordered(family, &range.from, to, order, &mut visit);
         Outcome::Range(records, scanned.map_or(RangeEnd::Failed, |()| end))
     }
 }

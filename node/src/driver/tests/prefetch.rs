@@ -187,6 +187,36 @@ async fn requests_do_not_read_on_the_driver_thread() {
 }
 
 #[tokio::test]
+async fn a_descending_page_is_prefetched_from_the_end_of_its_range() {
+    let fixture = slow(config());
+    let driver = fixture.start();
+    let handle = driver.handle();
+    for number in 100..160 {
+        write(&handle, &number.to_string(), Some("value")).await;
+    }
+    // The deleted rows make the scan need a second page.
+    for sort in ["159", "158", "157"] {
+        write(&handle, sort, None).await;
+    }
+    let scan = Scan {
+        keyspace: KeyspaceId(0),
+        from: sorted_row("a").as_bytes().clone(),
+        to: sorted_row("0").as_bytes().clone(),
+        limit: 2,
+    };
+    let reply = handle.request(request(Command::Scan(scan), Level::Eventual));
+    let Answer::Page { rows, .. } = reply.await.unwrap().answer else {
+        panic!("a scan returns a page");
+    };
+    let rows: Vec<Row> = rows.into_iter().map(|it| it.row).collect();
+    assert_eq!(rows, ["156", "155"].map(sorted_row));
+    driver.stop(PATIENCE).await.unwrap();
+    assert_eq!(fixture.seen.direct_reads.load(Ordering::SeqCst), 0);
+    // The second page is four times as long as the first, and each reads one record more.
+    assert_eq!(fixture.store.descended.load(Ordering::SeqCst), 3 + 9);
+}
+
+#[tokio::test]
 async fn requests_for_one_key_keep_their_order() {
     let fixture = slow(config());
     let gate = &fixture.store.gate;

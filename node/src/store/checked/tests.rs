@@ -38,9 +38,10 @@ impl RawView for Faulty {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.inner.scan(family, from, to, visit)
+        self.inner.scan(family, from, to, order, visit)
     }
 }
 

@@ -19,12 +19,22 @@ fn write(key: &str, value: Option<&str>) -> Write {
 }
 
 fn pairs(overlay: &Overlay<'_>, from: &str, to: Option<&str>) -> Vec<(String, String)> {
+    ordered(overlay, from, to, Order::Ascending)
+}
+
+fn ordered(
+    overlay: &Overlay<'_>,
+    from: &str,
+    to: Option<&str>,
+    order: Order,
+) -> Vec<(String, String)> {
     let mut pairs = Vec::new();
     overlay
-        .scan(
+        .scan_ordered(
             Family::Data,
             from.as_bytes(),
             to.map(str::as_bytes),
+            order,
             &mut |key, value| {
                 let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
                 pairs.push((text(key), text(&value)));
@@ -171,6 +181,8 @@ fn the_overlay_reads_as_if_everything_were_stored() {
                 })
                 .collect();
             assert_eq!(pairs(&overlay, &from, Some(&to)), expected);
+            let descending = ordered(&overlay, &from, Some(&to), Order::Descending);
+            assert!(descending.iter().rev().eq(&expected));
             assert_eq!(pairs(&overlay, "", None).len(), model.len());
             assert_eq!(get(&overlay, &from), model.get(from.as_bytes()).cloned());
         }

@@ -7,8 +7,10 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 
+use super::descending::{Descending, Item};
 use super::{SledState, failure, item_key};
 use crate::store::raw::{RawView, Visit, guarded};
 use crate::store::{Engine, StoreError};
@@ -68,22 +70,36 @@ impl SledView {
         }
     }
 
-    /// The next pairs from `from` on: those the engine has now, but for keys overwritten since.
+    /// The first pairs of a scan: those the engine has now, but for keys overwritten since.
     fn page(
         &self,
         family: Family,
-        from: Bound<&[u8]>,
+        from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
     ) -> Result<SnapshotPage, StoreError> {
         let _hold = self.shared.hold();
         let (mut page, mut bytes) = (SnapshotPage::default(), 0);
-        let range = (from, to.map_or(Bound::Unbounded, Bound::Excluded));
+        let range = (
+            Bound::Included(from),
+            to.map_or(Bound::Unbounded, Bound::Excluded),
+        );
         let overwritten = self.overwritten.of(family);
-        let mut old = overwritten.range::<[u8], _>(range).peekable();
-        for item in self.shared.db()?.range(item_range(family, from, to)) {
+        let mut old = order
+            .arrange(overwritten.range::<[u8], _>(range))
+            .peekable();
+        let (db, start) = (self.shared.db()?, item_key(family, from));
+        let end = to.map_or_else(|| vec![family as u8 + 1], |to| item_key(family, to));
+        let items: Box<dyn Iterator<Item = sled::Result<Item>>> = match order.is_descending() {
+            true => Box::new(Descending::new(db, start, end)),
+            false => Box::new(db.range(start..end)),
+        };
+        for item in items {
             let (key, item) = item.map_err(|error| failure("reading a record", error))?;
             let key = Bytes::copy_from_slice(&key[1..]);
-            while let Some((old_key, value)) = old.next_if(|(old_key, _)| **old_key < key) {
+            while let Some((old_key, value)) =
+                old.next_if(|(old_key, _)| order.precedes(old_key, &key))
+            {
                 page.push(old_key, value.as_ref());
             }
             if let Some((_, value)) = old.next_if(|(old_key, _)| **old_key == key) {
@@ -113,22 +129,6 @@ impl SnapshotPage {
     }
 }
 
-/// The engine's keys of a range of `family`.
-fn item_range(
-    family: Family,
-    from: Bound<&[u8]>,
-    to: Option<&[u8]>,
-) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    let end = match to {
-        Some(to) => item_key(family, to),
-        None => vec![family as u8 + 1],
-    };
-    (
-        from.map(|from| item_key(family, from)),
-        Bound::Excluded(end),
-    )
-}
-
 impl RawView for SledView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         guarded(Engine::Sled, || {
@@ -145,21 +145,24 @@ impl RawView for SledView {
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        let mut page = guarded(Engine::Sled, || {
-            self.page(family, Bound::Included(from), to)
-        })?;
+        let (mut from, mut to) = (from.to_vec(), to.map(<[u8]>::to_vec));
         loop {
+            let page = guarded(Engine::Sled, || {
+                self.page(family, &from, to.as_deref(), order)
+            })?;
             for (key, value) in page.pairs {
                 if visit(&key, value) == ControlFlow::Break(()) {
                     return Ok(());
                 }
             }
-            let Some(last) = page.last else { return Ok(()) };
-            page = guarded(Engine::Sled, || {
-                self.page(family, Bound::Excluded(&last), to)
-            })?;
+            match page.last {
+                None => return Ok(()),
+                Some(last) if order.is_descending() => to = Some(last.to_vec()),
+                Some(last) => from = [&last[..], &[0]].concat(),
+            }
         }
     }
 }

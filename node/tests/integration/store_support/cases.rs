@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::{Engine, KEY_BYTES_MAX, Store, StoreError, VALUE_BYTES_MAX, View, open};
 use rand::rngs::StdRng;
@@ -31,8 +32,22 @@ impl Bench {
     }
 }
 
+/// The keys of a range. A descending scan must return the same pairs in reverse.
 fn keys(view: &dyn View, from: &[u8], to: Option<&[u8]>) -> Vec<Vec<u8>> {
     let pairs = pairs(view, Family::Data, from, to);
+    let mut expected = pairs.iter().rev();
+    view.scan_each_ordered(
+        Family::Data,
+        from,
+        to,
+        Order::Descending,
+        &mut |key, value| {
+            assert_eq!(Some(&(key.to_vec(), value.unwrap())), expected.next());
+            ControlFlow::Continue(())
+        },
+    )
+    .unwrap();
+    assert_eq!(expected.next(), None);
     pairs.into_iter().map(|(key, _)| key).collect()
 }
 
@@ -73,6 +88,11 @@ pub(crate) fn order(bench: &Bench) {
     let mut sorted: Vec<Vec<u8>> = (0..600u32)
         .map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()[..1 + n as usize % 4].to_vec())
         .chain([vec![0], vec![0, 0], vec![0xff; 40], vec![0xff]])
+        // Runs of `ff` defeat the backward iterator of `sled`. Runs of `00` have no key between them.
+        .chain(
+            (0..600u32).map(|n| vec![0x41, (n / 25) as u8, 0xff, 0xff, 0xff, 0xff, (n % 25) as u8]),
+        )
+        .chain((0..100).map(|zeros| [vec![0x42], vec![0; zeros]].concat()))
         .collect();
     let batch: Vec<Write> = sorted
         .iter()
@@ -216,6 +236,7 @@ pub(crate) fn snapshot_isolation(bench: &Bench) {
     assert_eq!(pairs(&*snapshot, Family::Data, &[], None), before);
     let part = pairs(&*snapshot, Family::Data, b"0400", Some(b"0600"));
     assert_eq!(part, before[400..600]);
+    assert_eq!(keys(&*snapshot, &[], None).len(), before.len());
     assert_eq!(snapshot.get(Family::Data, b"0500").unwrap().unwrap(), large);
     assert_eq!(snapshot.get(Family::Data, b"0002+").unwrap(), None);
     assert_eq!(snapshot.get(Family::Log, b"0003").unwrap(), None);
