@@ -1,126 +1,48 @@
 //! Paginated scans of one partition key, one set, or a whole keyspace, shard by shard.
+//!
+//! `scan/range.rs` turns a request into a [`Query`], and `scan/token.rs` encodes the position between two pages. This
+//! file assembles a page from one or more *reads*, each of which is one scan of the core. The core only reads rows in
+//! order. Keys, counts and partition keys are derived here, because only this layer can tell which encrypted rows belong
+//! to erased data subjects.
+
+mod range;
+mod token;
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use hansa_consistency::key::{FieldType, KeyspaceId, ShardId, key_prefix, prefix_end, sort_prefix};
+use bytes::Bytes;
+use hansa_consistency::key::{FieldType, KeyRange};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
-use hansa_consistency::request::{Answer, Command, Level, Reply, Scan, ScannedRow, usage};
+use hansa_consistency::request::{Answer, Command, Level, Reply, Scan, ScannedRow};
 use hansa_consistency::topology::ValueType;
 use hansa_proto::v1;
+use hansa_proto::v1::RangeSelect;
 use prost::Message as _;
 
+use self::range::{Extent, Query, UNBOUNDED};
+use self::token::Position;
 use super::bundle;
 use crate::failure::Failure;
 use crate::limits::{
-    MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PAGE_SHARDS_MAX, PAGE_TOKEN_BYTES_MAX,
-    PIPE_REPLY_BYTES,
+    MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PAGE_SHARDS_MAX, PIPE_REPLY_BYTES,
 };
 use crate::service::Edge;
 use crate::wire::{self, Options, Target};
 
-/// What is scanned: ranges of storage keys, one after the other, each within one shard.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum ScanRanges {
-    /// The rows of one key.
-    Key { from: Bytes, to: Bytes },
-    /// In all shards the keys with this beginning.
-    Keyspace {
-        id: KeyspaceId,
-        shards: u16,
-        prefix: Bytes,
-    },
-}
+/// Rows in the first read of a page of partition keys. Later reads adapt to the size of the partitions.
+const FIRST_PROBE_ROWS: usize = 16;
 
-impl ScanRanges {
-    /// The range of this number; `None` behind the last.
-    fn range(&self, index: u16) -> Option<(Bytes, Bytes)> {
-        match self {
-            ScanRanges::Key { from, to } => (index == 0).then(|| (from.clone(), to.clone())),
-            ScanRanges::Keyspace { id, shards, prefix } => {
-                let shard = ShardId {
-                    keyspace: *id,
-                    index,
-                };
-                let from = key_prefix(shard, prefix);
-                let to = match prefix.is_empty() {
-                    true => Bytes::copy_from_slice(&shard.end()?),
-                    false => prefix_end(&from)?,
-                };
-                (index < *shards).then_some((from, to))
-            }
-        }
-    }
-
-    /// How much lies before this place, in thousandths.
-    fn permille_before(&self, at: Option<&ScanPosition>) -> u32 {
-        let all = match self {
-            ScanRanges::Key { .. } => 1,
-            ScanRanges::Keyspace { shards, .. } => u32::from(*shards),
-        };
-        at.map_or(1000, |at| u32::from(at.index) * 1000 / all.max(1))
-    }
-
-    /// Tokens of another scan do not pass as this one's.
-    fn seed(&self) -> u64 {
-        let mut name = BytesMut::new();
-        if let Some((from, to)) = self.range(0) {
-            name.put_slice(&from);
-            name.put_slice(&to);
-        }
-        name.put_u8(u8::from(matches!(self, ScanRanges::Keyspace { .. })));
-        xxhash_rust::xxh3::xxh3_64(&name)
-    }
-}
-
-/// Where a scan goes on: at a storage key of a range.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct ScanPosition {
-    index: u16,
-    from: Bytes,
-}
-
-const TOKEN_VERSION: u8 = 1;
-
-impl ScanPosition {
-    /// As clients carry it: version | range u16 | storage key | check u32.
-    fn token(&self, seed: u64) -> Bytes {
-        let mut out = BytesMut::with_capacity(7 + self.from.len());
-        out.put_u8(TOKEN_VERSION);
-        out.put_u16(self.index);
-        out.put_slice(&self.from);
-        let check = xxhash_rust::xxh3::xxh3_64_with_seed(&out, seed) as u32;
-        out.put_u32(check);
-        out.freeze()
-    }
-
-    /// Takes a token back; it must lie inside the extent.
-    fn from_token(token: &Bytes, extent: &ScanRanges) -> Result<ScanPosition, Failure> {
-        let parse = || {
-            if token.len() > PAGE_TOKEN_BYTES_MAX {
-                return None;
-            }
-            let (body, check) = token.split_at_checked(token.len().checked_sub(4)?)?;
-            let fits = xxhash_rust::xxh3::xxh3_64_with_seed(body, extent.seed()) as u32;
-            let [TOKEN_VERSION, high, low, ..] = *body else {
-                return None;
-            };
-            let index = u16::from_be_bytes([high, low]);
-            let from = token.slice(3..body.len());
-            let (start, end) = extent.range(index)?;
-            let inside = start <= from && from < end;
-            (check == fits.to_be_bytes() && inside).then_some(ScanPosition { index, from })
-        };
-        parse().ok_or_else(Failure::page_token)
-    }
-}
-
-/// Rows in order, what they are worth, and where to go on.
-struct ScanPage {
-    rows: Vec<ScannedRow>,
-    header: v1::ReplyHeader,
-    next: Bytes,
-    read_permille: u32,
+/// A page while it is assembled.
+#[derive(Default)]
+struct Page {
+    rows: Vec<v1::ScanRow>,
+    count: u64,
+    /// The items that count against the page size. A bundle is one item, however many registers it has.
+    items: usize,
+    bytes: usize,
+    reads: usize,
+    /// The combined level, context and receipt of the reads.
+    sum: Option<Reply>,
 }
 
 impl Edge {
@@ -130,20 +52,20 @@ impl Edge {
         within: Option<Duration>,
     ) -> Result<v1::ScanReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let extent = extent(target, &request)?;
+        let query = Query::of_scan(target, &request)?;
         let options = self.scan_options(target, request.options.clone(), within)?;
-        let mut limit = page_rows(request.page_size)?;
+        let mut size = page_rows(request.page_size)?;
         loop {
-            let page = self.page(target.id, &extent, limit, &request.page_token, &options);
-            let page = page.await?;
-            limit = page.rows.len() / 2;
-            let reply = scan_reply(target, &request, page)?;
+            // Boxed, or the future of every request would have room for it.
+            let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
+            let (reply, items) = page.await?;
             // One that is too long would end a Pipe, with all that is open on it. That takes bundles: each of their registers repeats
             // the key.
             if reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
                 return Ok(reply);
             }
-            if limit == 0 {
+            size = items / 2;
+            if size == 0 {
                 return Err(Failure::bundle_too_large());
             }
         }
@@ -155,22 +77,20 @@ impl Edge {
         within: Option<Duration>,
     ) -> Result<v1::MembersReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let extent = members_of(target, &request)?;
+        let query = Query::of_members(target, &request)?;
         let options = self.scan_options(target, request.options, within)?;
-        let rows = page_rows(request.page_size)?;
-        let page = self.page(target.id, &extent, rows, &request.page_token, &options);
-        let page = page.await?;
-        let element = |row: ScannedRow| match row.row.field() {
-            Some(field) if target.policy.value_type == ValueType::Map => Some(field.element),
-            _ => row.row.parts()?.element,
-        };
-        let elements: Option<Vec<Bytes>> = page.rows.into_iter().map(element).collect();
+        let size = page_rows(request.page_size)?;
+        let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
+        let (page, _) = page.await?;
+        let elements: Option<Vec<Bytes>> = page.rows.into_iter().map(|row| row.element).collect();
         Ok(v1::MembersReply {
-            header: Some(page.header),
+            header: page.header,
             elements: elements.ok_or_else(|| {
                 Failure::internal("internal error: a row of a set has no element")
             })?,
-            next_page_token: page.next,
+            next_page_token: page.next_page_token,
+            range_applied: page.range_applied,
+            count: page.count,
         })
     }
 
@@ -200,177 +120,194 @@ impl Edge {
         Ok(options)
     }
 
-    /// Reads ranges until the page is full or there are no more.
+    /// Reads until the page is full or the query has no more rows. Returns the page and the number of its items.
     async fn page(
         &self,
-        keyspace: KeyspaceId,
-        extent: &ScanRanges,
-        limit: usize,
+        target: Target,
+        query: &Query<'_>,
+        size: usize,
         token: &Bytes,
         options: &Options,
-    ) -> Result<ScanPage, Failure> {
+    ) -> Result<(v1::ScanReply, usize), Failure> {
         let mut at = match token.is_empty() {
-            true => start_of(extent, 0),
-            false => Some(ScanPosition::from_token(token, extent)?),
+            true => Position::start_of(query, 0, query.limit),
+            false => Some(Position::from_token(token, query)?),
         };
-        let (mut sum, mut rows, mut bytes): (Option<Reply>, Vec<ScannedRow>, usize) =
-            (None, Vec::new(), 0);
-        let mut ranges = 0;
-        while let Some(ScanPosition { index, from }) =
-            at.take_if(|_| ranges < PAGE_SHARDS_MAX && rows.len() < limit && bytes < PAGE_BYTES_MAX)
-        {
-            ranges += 1;
-            let Some((_, to)) = extent.range(index) else {
+        let began = self.driver.now().monotonic;
+        let halfway = began + options.deadline.saturating_sub(began) / 2;
+        let (mut page, mut probe) = (Page::default(), FIRST_PROBE_ROWS);
+        while let Some(position) = at.take() {
+            let Some(range) = query.extent.range(position.index) else {
                 break;
             };
-            let scan = Scan {
-                keyspace,
-                from,
-                to,
-                limit: limit - rows.len(),
+            let wanted = match query.select {
+                RangeSelect::Count => SCAN_ROWS_MAX,
+                RangeSelect::PartitionKeys => probe.min(size - page.items),
+                RangeSelect::Unspecified | RangeSelect::Keys => size - page.items,
             };
-            // Later ranges show at least what earlier ones showed.
-            let seen = sum.as_ref().map(|sum| options.having_seen(&sum.context));
-            let request = seen.as_ref().unwrap_or(options);
-            let reply = self.ask(request.request(Command::Scan(scan))).await?;
-            add(&mut sum, &reply);
-            let Answer::Page { rows: more, next } = reply.answer else {
-                return Err(Failure::internal(
-                    "internal error: a scan returned an unexpected kind of reply",
-                ));
-            };
-            bytes += more.iter().map(size).sum::<usize>();
-            rows.extend(more);
+            let limit = position.remaining.min(wanted as u64) as usize;
+            let range = range.remainder(query.order, position.from);
+            let scan = Scan::new(target.id, &range, query.order, limit);
+            let (stored, mut next) = self.read_rows(&mut page, scan, options).await?;
+            let (items, bytes) = (stored.len(), stored.iter().map(stored_size).sum::<usize>());
+            let mut rows = self.visible_rows(target, query, stored, options).await?;
+            if query.select == RangeSelect::PartitionKeys {
+                rows.dedup_by(|row, before| row.key == before.key);
+                // The rest of the last partition is skipped. Small partitions make the next read longer, and large ones make it shorter.
+                if let Some(last) = rows.last() {
+                    let first = target.any_row(&last.key, b"", None)?;
+                    let partition = KeyRange::sort_keys(&first, b"", UNBOUNDED);
+                    next = next.map(|it| it.max(partition.end().clone()));
+                    next = next.filter(|it| it < range.end());
+                }
+                if next.is_some() {
+                    let found = if rows.is_empty() { probe } else { rows.len() };
+                    probe = (2 * found).min(SCAN_ROWS_MAX);
+                }
+            }
+            rows.truncate(usize::try_from(position.remaining).unwrap_or(usize::MAX));
+            let (index, remaining) = (position.index, position.remaining - rows.len() as u64);
+            page.add(query.select, rows, items, bytes);
             at = match next {
-                Some(from) => Some(ScanPosition { index, from }),
-                None => start_of(extent, index + 1),
+                _ if remaining == 0 => None,
+                Some(from) => Some(Position {
+                    index,
+                    from,
+                    remaining,
+                }),
+                None => Position::start_of(query, index + 1, remaining),
             };
-            // Rows of one key are all of one step: of what was written at once none is missing between them.
-            if matches!(extent, ScanRanges::Key { .. }) {
+            let ends_early = match query.select {
+                // These may need many reads. A page that ends early keeps their progress, which a missed deadline would lose.
+                RangeSelect::Count | RangeSelect::PartitionKeys => {
+                    self.driver.now().monotonic >= halfway
+                }
+                // The rows of one key come from one read, so that a page never shows a part of an atomic write.
+                RangeSelect::Unspecified | RangeSelect::Keys => {
+                    matches!(query.extent, Extent::Key(_))
+                }
+            };
+            if ends_early
+                || page.reads >= PAGE_SHARDS_MAX
+                || page.items >= size
+                || page.bytes >= PAGE_BYTES_MAX
+            {
                 break;
             }
         }
-        let sum =
-            sum.ok_or_else(|| Failure::internal("internal error: a scan covered no key range"))?;
+        let sum = page
+            .sum
+            .ok_or_else(|| Failure::internal("internal error: a scan covered no key range"))?;
         let level = wire::reached(sum.level, options.max_staleness);
-        Ok(ScanPage {
-            rows,
-            header: self.header_at(level, &sum),
-            read_permille: extent.permille_before(at.as_ref()),
-            next: at.map_or(Bytes::new(), |at| at.token(extent.seed())),
-        })
+        let reply = v1::ScanReply {
+            header: Some(self.header_at(level, &sum)),
+            rows: page.rows,
+            read_permille: at
+                .as_ref()
+                .map_or(1000, |at| query.extent.permille_before(at.index)),
+            next_page_token: at.map_or(Bytes::new(), |at| at.token(query)),
+            range_applied: query.has_range,
+            count: (query.select == RangeSelect::Count).then_some(page.count),
+        };
+        Ok((reply, page.items))
     }
-}
 
-fn scan_reply(
-    target: Target,
-    request: &v1::ScanRequest,
-    page: ScanPage,
-) -> Result<v1::ScanReply, Failure> {
-    let map = target.policy.value_type == ValueType::Map;
-    let (prefix, whole) = (&request.sort_prefix[..], request.whole_sort);
-    let fits = |sort: &[u8]| sort.starts_with(prefix) && (!whole || sort == prefix);
-    let mut rows = Vec::with_capacity(page.rows.len());
-    for row in page.rows {
-        match target.is_bundle() {
-            true => rows.extend(bundle::rows(&row, &fits)?),
-            false => rows.push(scanned(map, row)?),
-        }
-    }
-    Ok(v1::ScanReply {
-        header: Some(page.header),
-        rows,
-        next_page_token: page.next,
-        read_permille: page.read_permille,
-    })
-}
-
-fn start_of(extent: &ScanRanges, index: u16) -> Option<ScanPosition> {
-    let (from, _) = extent.range(index)?;
-    Some(ScanPosition { index, from })
-}
-
-/// Adds a reply to the sum. Ranges are asked one after the other, so round trips add up.
-fn add(sum: &mut Option<Reply>, reply: &Reply) {
-    let Some(sum) = sum else {
-        *sum = Some(reply.clone());
-        return;
-    };
-    let trips = &mut sum.receipt.wan_round_trips;
-    *trips = trips.saturating_add(reply.receipt.wan_round_trips);
-    sum.join(reply);
-}
-
-fn size(row: &ScannedRow) -> usize {
-    row.row.as_bytes().len() + row.etag.len() + row.found.size()
-}
-
-/// The range of a set's elements.
-fn members_of(target: Target, request: &v1::MembersRequest) -> Result<ScanRanges, Failure> {
-    let (key, sort) = (&request.key, &request.sort);
-    if target.policy.value_type == ValueType::Map {
-        let first = target.row(key, sort, Some(&[]), request.field.as_ref())?;
-        let from = first.as_bytes().clone();
-        let to = prefix_end(&from).ok_or_else(|| {
-            Failure::invalid("key", "the key is outside the range that can be scanned")
-        })?;
-        return Ok(ScanRanges::Key { from, to });
-    }
-    if target.policy.value_type != ValueType::Set || request.field.is_some() {
-        let usage = usage(target.policy.value_type);
-        return Err(Failure::wrong_type("keyspace", usage));
-    }
-    elements_of(target, key, sort)
-}
-
-/// The range of all rows of one key and sort key.
-fn elements_of(target: Target, key: &[u8], sort: &[u8]) -> Result<ScanRanges, Failure> {
-    let row = target.any_row(key, sort, None)?;
-    Ok(ScanRanges::Key {
-        from: row.as_bytes().clone(),
-        to: row.elements_end(),
-    })
-}
-
-/// The ranges of a scan request.
-fn extent(target: Target, request: &v1::ScanRequest) -> Result<ScanRanges, Failure> {
-    let (id, shards) = (target.id, target.policy.shards);
-    if !request.key_prefix.is_empty() {
-        if !request.key.is_empty() {
-            return Err(Failure::invalid(
-                "key_prefix",
-                "`key` and `key_prefix` cannot be combined; set only one of them",
+    /// Makes one read for a page. Returns the stored rows, and the position at which the range continues.
+    async fn read_rows(
+        &self,
+        page: &mut Page,
+        scan: Scan,
+        options: &Options,
+    ) -> Result<(Vec<ScannedRow>, Option<Bytes>), Failure> {
+        // Later reads show at least what earlier ones showed.
+        let seen = page
+            .sum
+            .as_ref()
+            .map(|sum| options.having_seen(&sum.context));
+        let request = seen
+            .as_ref()
+            .unwrap_or(options)
+            .request(Command::Scan(scan));
+        let mut reply = self.ask(request).await?;
+        let Answer::Page { rows, next } = &mut reply.answer else {
+            return Err(Failure::internal(
+                "internal error: a scan returned an unexpected kind of reply",
             ));
+        };
+        let read = (std::mem::take(rows), next.take());
+        page.reads += 1;
+        match &mut page.sum {
+            None => page.sum = Some(reply),
+            Some(sum) => {
+                // The reads are sequential, so their round trips add up.
+                let trips = &mut sum.receipt.wan_round_trips;
+                *trips = trips.saturating_add(reply.receipt.wan_round_trips);
+                sum.join(&reply);
+            }
         }
-        target
-            .any_row(&request.key_prefix, b"", None)
-            .map_err(|it| it.at("key_prefix"))?;
+        Ok(read)
     }
-    if target.is_bundle() && !request.key.is_empty() {
-        return elements_of(target, &request.key, b"");
-    }
-    if request.whole_sort {
-        return elements_of(target, &request.key, &request.sort_prefix);
-    }
-    if request.key.is_empty() {
-        if !request.sort_prefix.is_empty() {
-            let message = "a sort key prefix requires a partition key, because sort keys are \
-                           ordered only within one partition key; set `key` or omit `sort_prefix`";
-            return Err(Failure::invalid("sort_prefix", message));
+
+    /// Converts stored rows to the rows that a client sees.
+    async fn visible_rows(
+        &self,
+        target: Target,
+        query: &Query<'_>,
+        stored: Vec<ScannedRow>,
+        options: &Options,
+    ) -> Result<Vec<v1::ScanRow>, Failure> {
+        let is_map = target.policy.value_type == ValueType::Map;
+        let mut rows = Vec::with_capacity(stored.len());
+        for row in stored {
+            if target.is_bundle() {
+                let registers = bundle::rows(&row, &|sort| query.includes_register(sort))?;
+                rows.extend(query.order.arrange(registers.into_iter()));
+            } else {
+                rows.push(scanned(is_map, row)?);
+            }
         }
-        return Ok(ScanRanges::Keyspace {
-            id,
-            shards,
-            prefix: request.key_prefix.clone(),
+        // Erased rows must not be listed or counted, and must not use up the limit. Other scans are decrypted with their reply.
+        let is_encrypted = self.names().keys_of(target.id).is_some();
+        if query.has_range && is_encrypted {
+            self.decrypt_rows(target.id, &mut rows, options.deadline)
+                .await?;
+        }
+        Ok(rows)
+    }
+}
+
+impl Page {
+    /// Adds the selected parts of some rows. They came from `items` stored rows with a size of `bytes`.
+    fn add(&mut self, select: RangeSelect, rows: Vec<v1::ScanRow>, items: usize, bytes: usize) {
+        let (items, bytes) = match select {
+            RangeSelect::Count => (0, 0),
+            RangeSelect::PartitionKeys => (rows.len(), rows.iter().map(|row| row.key.len()).sum()),
+            RangeSelect::Unspecified | RangeSelect::Keys => (items, bytes),
+        };
+        self.items += items;
+        self.bytes += bytes;
+        self.count += rows.len() as u64;
+        let selected = rows.into_iter().filter_map(|row| match select {
+            RangeSelect::Unspecified => Some(row),
+            RangeSelect::Keys => Some(v1::ScanRow {
+                key: row.key,
+                sort: row.sort,
+                element: row.element,
+                field: row.field,
+                ..v1::ScanRow::default()
+            }),
+            RangeSelect::PartitionKeys => Some(v1::ScanRow {
+                key: row.key,
+                ..v1::ScanRow::default()
+            }),
+            RangeSelect::Count => None,
         });
+        self.rows.extend(selected);
     }
-    // Checks the bounds of both.
-    target.any_row(&request.key, &request.sort_prefix, None)?;
-    let from = sort_prefix(id, shards, &request.key, &request.sort_prefix);
-    let to = prefix_end(&from).ok_or_else(|| {
-        Failure::invalid("key", "the key is outside the range that can be scanned")
-    })?;
-    Ok(ScanRanges::Key { from, to })
+}
+
+fn stored_size(row: &ScannedRow) -> usize {
+    row.row.as_bytes().len() + row.etag.len() + row.found.size()
 }
 
 fn page_rows(page_size: u32) -> Result<usize, Failure> {
@@ -404,72 +341,4 @@ fn scanned(map: bool, row: ScannedRow) -> Result<v1::ScanRow, Failure> {
         etag: row.etag,
         expires_at_ms: wire::unix_ms(row.expires_at),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use rand::rngs::StdRng;
-    use rand::{RngExt as _, SeedableRng as _};
-
-    use super::*;
-
-    fn keyspace(shards: u16) -> ScanRanges {
-        ScanRanges::Keyspace {
-            id: KeyspaceId(2),
-            prefix: Bytes::new(),
-            shards,
-        }
-    }
-
-    fn inside() -> ScanPosition {
-        ScanPosition {
-            index: 3,
-            from: Bytes::from_static(&[0, 2, 0, 3, 9, 9]),
-        }
-    }
-
-    #[test]
-    fn tokens_come_back() {
-        let token = inside().token(keyspace(4).seed());
-        assert_eq!(ScanPosition::from_token(&token, &keyspace(4)), Ok(inside()));
-    }
-
-    #[test]
-    fn random_scan_tokens_round_trip() {
-        let mut random = StdRng::seed_from_u64(1);
-        for _ in 0..256 {
-            let shards: u16 = random.random_range(1..=4096);
-            let index: u16 = random.random_range(0..shards);
-            let (start, to) = keyspace(shards).range(index).unwrap();
-            let mut from = start.to_vec();
-            let length = random.random_range(0..64_u8);
-            from.extend((0..length).map(|_| random.random::<u8>()));
-            let from = Bytes::from(from);
-            let one_range = ScanRanges::Key { from: start, to };
-            for (extent, index) in [(keyspace(shards), index), (one_range, 0)] {
-                let from = from.clone();
-                let position = ScanPosition { index, from };
-                let token = position.token(extent.seed());
-                assert_eq!(ScanPosition::from_token(&token, &extent), Ok(position));
-            }
-        }
-    }
-
-    #[test]
-    fn damaged_and_foreign_tokens_are_refused() {
-        let token = inside().token(keyspace(4).seed());
-        for at in 0..token.len() {
-            let mut bytes = token.to_vec();
-            bytes[at] ^= 1;
-            assert!(ScanPosition::from_token(&Bytes::from(bytes), &keyspace(4)).is_err());
-            assert!(ScanPosition::from_token(&token.slice(..at), &keyspace(4)).is_err());
-        }
-        // Another scan over the same shard, and a shard that is no more.
-        let key = ScanRanges::Key {
-            from: Bytes::from_static(&[0, 2, 0, 3]),
-            to: Bytes::from_static(&[0, 2, 0, 4]),
-        };
-        assert!(ScanPosition::from_token(&token, &key).is_err());
-        assert!(ScanPosition::from_token(&token, &keyspace(3)).is_err());
-    }
 }

@@ -12,7 +12,8 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use crate::failure::Failure;
 use crate::settings::Names;
 
-/// The first byte of such a token; the stretch's number and its own token follow. Those of one keyspace begin with 1.
+/// The first byte of such a token; the part's number and its own token follow. If the scan has a limit, the number of
+/// remaining rows (u64) is between them. Tokens of one keyspace begin with 1 or 3.
 const TOKEN_VERSION: u8 = 2;
 
 /// Of which of the keyspaces of a scan a page is. There are 256 at most.
@@ -20,6 +21,8 @@ const TOKEN_VERSION: u8 = 2;
 pub(crate) struct PartCursor {
     at: u8,
     all: usize,
+    /// The number of rows that the scan's limit still allows, if it has a limit.
+    remaining: Option<u64>,
 }
 
 /// The keyspace in which a key lives. A part that is named itself takes its own keys only.
@@ -129,16 +132,31 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
     let all: Vec<KeyspaceId> = std::iter::once(first)
         .chain(below.map(|(part, _)| part))
         .collect();
-    let (at, token) = match scan.page_token[..] {
+    let (at, mut token) = match scan.page_token[..] {
         [] => (0, Bytes::new()),
         [TOKEN_VERSION, at, ..] if usize::from(at) < all.len() => (at, scan.page_token.slice(2..)),
         _ => return Err(Failure::page_token()),
     };
+    // The limit covers all parts together, so each part gets what the earlier pages have left of it.
+    let mut remaining = None;
+    if let Some(range) = scan.range.as_mut().filter(|it| it.limit > 0) {
+        if !scan.page_token.is_empty() {
+            let left = token.first_chunk().map(|it| u64::from_be_bytes(*it));
+            let left = left.filter(|it| *it > 0).ok_or_else(Failure::page_token)?;
+            range.limit = range.limit.min(left);
+            token = token.slice(size_of::<u64>()..);
+        }
+        remaining = Some(range.limit);
+    }
     names
         .keyspace_name(all[usize::from(at)])
         .clone_into(&mut scan.keyspace);
     scan.page_token = token;
-    Ok(Some(PartCursor { at, all: all.len() }))
+    Ok(Some(PartCursor {
+        at,
+        all: all.len(),
+        remaining,
+    }))
 }
 
 impl PartCursor {
@@ -146,10 +164,15 @@ impl PartCursor {
     pub(super) fn go_on(self, page: &mut v1::ScanReply) {
         page.read_permille = (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32;
         let next = usize::from(self.at) + usize::from(page.next_page_token.is_empty());
-        if next < self.all {
-            page.next_page_token = [&[TOKEN_VERSION, next as u8], &page.next_page_token[..]]
-                .concat()
-                .into();
+        let returned = page.count.unwrap_or(page.rows.len() as u64);
+        let remaining = self.remaining.map(|it| it.saturating_sub(returned));
+        if remaining == Some(0) {
+            (page.next_page_token, page.read_permille) = (Bytes::new(), 1000);
+        } else if next < self.all {
+            let mut token = vec![TOKEN_VERSION, next as u8];
+            token.extend(remaining.into_iter().flat_map(u64::to_be_bytes));
+            token.extend_from_slice(&page.next_page_token);
+            page.next_page_token = token.into();
         }
     }
 }

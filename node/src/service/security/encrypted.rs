@@ -167,20 +167,9 @@ impl Edge {
                 )
                 .await?;
             }
-            (_, Reply::Scan(page)) => {
-                for rows in page.rows.chunks_mut(SUBJECTS_AT_ONCE) {
-                    try_join_all(rows.iter_mut().map(|row| async move {
-                        Ok::<_, Failure>(decrypt_row!(
-                            self,
-                            scan_row,
-                            row,
-                            (id, &row.key, &row.sort),
-                            deadline
-                        ))
-                    }))
-                    .await?;
-                }
-                page.rows.retain(|row| row.content.is_some());
+            // A scan with a range has decrypted its rows before it applied its limit.
+            (_, Reply::Scan(page)) if !page.range_applied => {
+                self.decrypt_rows(id, &mut page.rows, deadline).await?;
             }
             (_, Reply::Changes(page)) => {
                 let changes = page.changes.iter_mut().collect();
@@ -205,6 +194,29 @@ impl Edge {
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Decrypts scanned rows, and removes the rows of erased subjects.
+    pub(in crate::service) async fn decrypt_rows(
+        &self,
+        id: KeyspaceId,
+        rows: &mut Vec<v1::ScanRow>,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        for some in rows.chunks_mut(SUBJECTS_AT_ONCE) {
+            try_join_all(some.iter_mut().map(|row| async move {
+                Ok::<_, Failure>(decrypt_row!(
+                    self,
+                    scan_row,
+                    row,
+                    (id, &row.key, &row.sort),
+                    deadline
+                ))
+            }))
+            .await?;
+        }
+        rows.retain(|row| row.content.is_some());
         Ok(())
     }
 
