@@ -31,7 +31,7 @@ impl Paged for Members {
     }
 }
 
-mod sealed {
+pub(crate) mod sealed {
     pub trait Sealed: Send {}
     impl Sealed for super::Page {}
     impl Sealed for super::Members {}
@@ -49,8 +49,8 @@ impl<R: Paged> Call<R> {
 
     /// Continues after an earlier page. Pass that page's `next` token.
     ///
-    /// The token must come from a call with the same keyspace, key and prefix. Otherwise the server
-    /// returns `PAGE_TOKEN_INVALID`.
+    /// The token must come from a call with the same keyspace, key, prefix and range. Otherwise the
+    /// server returns `PAGE_TOKEN_INVALID`.
     pub fn page_token(mut self, token: Bytes) -> Call<R> {
         wire::set_page_token(&mut self.body, token);
         self

@@ -1,38 +1,36 @@
-//! `members` and `scan`: print results page by page, until the end or the limit is reached.
+//! `members`, `fields` and `scan`: print results page by page, until the end or the limit is reached.
 
-use hansa_client::{Field, Key, Page, Paged, Pages, Receipt, Row, Value};
+use hansa_client::{
+    Bytes, Count, Field, Key, Keys, Page, Paged, Pages, Receipt, Row, RowKey, Value,
+};
 use serde_json::{Map, Value as Json};
 
 use super::args::KeyArgs;
+use super::range::{RangeArgs, ScanArgs, page_size};
 use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Style, put_bytes, put_expiry, put_value, receipt, show_value};
 use crate::terminal::text::Encoding;
 
-/// The largest page.
-const PAGE_SIZE: usize = 1000;
-
-/// Rows at most in a page when `limit` are wanted in all.
-fn page_size(limit: Option<usize>) -> u32 {
-    limit.unwrap_or(PAGE_SIZE).clamp(1, PAGE_SIZE) as u32
-}
-
 pub(super) async fn members(
     work: &KvContext<'_>,
     args: KeyArgs,
-    limit: Option<usize>,
+    range: &RangeArgs,
 ) -> Result<Code, Failure> {
     let key = work.key(&args)?;
     let call = call!(work, members(&args.keyspace, key));
-    let call = work.on_field(call, &args, Field::Set)?;
-    let pages = call.page_size(page_size(limit)).pages();
-    let object = |element: &hansa_client::Bytes| {
+    let call = range.apply(work.encoding, work.on_field(call, &args, Field::Set)?)?;
+    if range.count {
+        return print_count(work, range, &call.count().await?);
+    }
+    let (pages, limit) = (call.pages(), range.limit);
+    let object = |element: &Bytes| {
         let mut object = Map::new();
         put_bytes(&mut object, "element", element);
         object.into()
     };
     let encoding = work.encoding;
-    let show = |element: &hansa_client::Bytes| vec![encoding.show(element)];
+    let show = |element: &Bytes| vec![encoding.show(element)];
     let shape = ItemFormat {
         head: &["element"],
         show: &show,
@@ -50,25 +48,31 @@ pub(super) async fn members(
 
 /// The rows of a keyspace, or those of a partition key whose sort keys begin with a prefix; or of these only those that hold several
 /// values.
-pub(super) async fn scan(
-    work: &KvContext<'_>,
-    keyspace: String,
-    key: Option<String>,
-    prefix: Option<String>,
-    key_prefix: Option<String>,
-    conflicts: bool,
-    limit: Option<usize>,
-) -> Result<Code, Failure> {
-    let decode = |text: Option<String>| work.encoding.decode(&text.unwrap_or_default());
-    let key = Key::from((decode(key)?, decode(prefix)?));
-    let call = match key_prefix {
-        Some(_) => call!(work, scan_prefix(keyspace, decode(key_prefix)?)),
-        None => call!(work, scan_key(keyspace, key)),
+pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, Failure> {
+    let (encoding, conflicts, limit) = (work.encoding, args.conflicts, args.range.limit);
+    let decode = |text: Option<String>| encoding.decode(&text.unwrap_or_default());
+    let key = Key::from((decode(args.key)?, decode(args.prefix)?));
+    let call = match args.key_prefix {
+        Some(prefix) => call!(work, scan_prefix(args.keyspace, encoding.decode(&prefix)?)),
+        None => call!(work, scan_key(args.keyspace, key)),
     };
+    let call = args.range.apply(encoding, call)?;
+    if args.range.count {
+        return print_count(work, &args.range, &call.count().await?);
+    }
+    if args.partition_keys {
+        let show = |row: &RowKey| vec![encoding.show(&row.key.partition)];
+        return list_keys(work, call.partition_keys().pages(), limit, &["key"], &show).await;
+    }
+    if args.keys_only {
+        let show =
+            |row: &RowKey| key_cells(encoding, &row.key, row.field.as_ref(), row.element.as_ref());
+        let head = ["key", "sort", "element"];
+        return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
+    }
     // Of a page as large as the limit perhaps nothing is wanted.
     let size = page_size(limit.filter(|_| !conflicts));
     let pages: Pages<Page> = call.page_size(size).pages();
-    let encoding = work.encoding;
     let show = |row: &Row| show_row(encoding, row);
     let shape = ItemFormat {
         head: &["key", "sort", "element", "value", "etag"],
@@ -87,7 +91,8 @@ pub(super) async fn scan(
 pub(super) async fn fields(
     work: &KvContext<'_>,
     args: KeyArgs,
-    limit: Option<usize>,
+    range: &RangeArgs,
+    keys_only: bool,
 ) -> Result<Code, Failure> {
     if args.field.is_some() {
         let advice =
@@ -95,20 +100,21 @@ pub(super) async fn fields(
         return Err(Failure::local(advice));
     }
     let call = call!(work, fields(&args.keyspace, work.key(&args)?));
-    let pages: Pages<Page> = call.page_size(page_size(limit)).pages();
-    let encoding = work.encoding;
+    let (encoding, limit) = (work.encoding, range.limit);
+    let call = range.apply(encoding, call)?;
+    if range.count {
+        return print_count(work, range, &call.count().await?);
+    }
+    if keys_only {
+        let show = |row: &RowKey| field_cells(encoding, row.field.as_ref(), row.element.as_ref());
+        let head = ["field", "type", "element"];
+        return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
+    }
+    let pages = call.pages();
     let show = |row: &Row| {
-        let field = row.field.as_ref().map(Field::parts);
-        let (kind, name) =
-            field.map_or(("", String::new()), |(kind, it)| (kind, encoding.show(it)));
-        let element = row.element.as_ref().map(|element| encoding.show(element));
-        vec![
-            name,
-            kind.to_owned(),
-            element.unwrap_or_default(),
-            show_value(encoding, &row.value),
-            row.etag.to_string(),
-        ]
+        let mut cells = field_cells(encoding, row.field.as_ref(), row.element.as_ref());
+        cells.extend([show_value(encoding, &row.value), row.etag.to_string()]);
+        cells
     };
     let shape = ItemFormat {
         head: &["field", "type", "element", "value", "etag"],
@@ -118,38 +124,96 @@ pub(super) async fn fields(
     list(work, pages, limit, |page| (page.rows, page.receipt), shape).await
 }
 
-fn show_row(encoding: Encoding, row: &Row) -> Vec<String> {
-    let field = row.field.as_ref().map(|field| {
+fn print_count(work: &KvContext<'_>, range: &RangeArgs, counted: &Count) -> Result<Code, Failure> {
+    // A request cannot have the limit 0.
+    let count = if range.limit == Some(0) {
+        0
+    } else {
+        counted.count
+    };
+    let json = serde_json::json!({"count": count, "receipt": receipt(&counted.receipt)});
+    work.output.either(&json, &format!("{count}\n"))?;
+    work.output.explain(work.options.explain, &counted.receipt);
+    Ok(Code::Ok)
+}
+
+async fn list_keys(
+    work: &KvContext<'_>,
+    pages: Pages<Keys>,
+    limit: Option<usize>,
+    head: &[&str],
+    show: &dyn Fn(&RowKey) -> Vec<String>,
+) -> Result<Code, Failure> {
+    let object = |row: &RowKey| {
+        Json::from(key_object(
+            &row.key,
+            row.field.as_ref(),
+            row.element.as_ref(),
+        ))
+    };
+    let shape = ItemFormat {
+        head,
+        show,
+        object: &object,
+    };
+    list(work, pages, limit, |page| (page.rows, page.receipt), shape).await
+}
+
+/// The columns `field`, `type` and `element`.
+fn field_cells(encoding: Encoding, field: Option<&Field>, element: Option<&Bytes>) -> Vec<String> {
+    let field = field.map(Field::parts);
+    let (kind, name) = field.map_or(("", String::new()), |(kind, it)| (kind, encoding.show(it)));
+    let element = element.map(|element| encoding.show(element));
+    vec![name, kind.to_owned(), element.unwrap_or_default()]
+}
+
+/// The columns `key`, `sort` and `element`.
+fn key_cells(
+    encoding: Encoding,
+    key: &Key,
+    field: Option<&Field>,
+    element: Option<&Bytes>,
+) -> Vec<String> {
+    let field = field.map(|field| {
         let (kind, name) = field.parts();
         format!("{kind} {}", encoding.show(name))
     });
-    let element = row.element.as_ref().map(|element| encoding.show(element));
+    let element = element.map(|element| encoding.show(element));
     let element = match (field, element) {
         (Some(field), Some(element)) => Some(format!("{field} {element}")),
         (field, element) => field.or(element),
     };
     vec![
-        encoding.show(&row.key.partition),
-        encoding.show(&row.key.sort),
+        encoding.show(&key.partition),
+        encoding.show(&key.sort),
         element.unwrap_or_default(),
-        show_value(encoding, &row.value),
-        row.etag.to_string(),
     ]
 }
 
-fn row_object(row: &Row) -> Json {
+fn show_row(encoding: Encoding, row: &Row) -> Vec<String> {
+    let mut cells = key_cells(encoding, &row.key, row.field.as_ref(), row.element.as_ref());
+    cells.extend([show_value(encoding, &row.value), row.etag.to_string()]);
+    cells
+}
+
+fn key_object(key: &Key, field: Option<&Field>, element: Option<&Bytes>) -> Map<String, Json> {
     let mut object = Map::new();
-    put_bytes(&mut object, "key", &row.key.partition);
-    if !row.key.sort.is_empty() {
-        put_bytes(&mut object, "sort", &row.key.sort);
+    put_bytes(&mut object, "key", &key.partition);
+    if !key.sort.is_empty() {
+        put_bytes(&mut object, "sort", &key.sort);
     }
-    if let Some((kind, name)) = row.field.as_ref().map(Field::parts) {
+    if let Some((kind, name)) = field.map(Field::parts) {
         put_bytes(&mut object, "field", name);
         object.insert("type".to_owned(), kind.into());
     }
-    if let Some(element) = &row.element {
+    if let Some(element) = element {
         put_bytes(&mut object, "element", element);
     }
+    object
+}
+
+fn row_object(row: &Row) -> Json {
+    let mut object = key_object(&row.key, row.field.as_ref(), row.element.as_ref());
     put_value(&mut object, &row.value);
     put_expiry(&mut object, row.expires_at);
     object.insert("etag".to_owned(), row.etag.to_string().into());

@@ -1,0 +1,97 @@
+//! The options that select a range of rows, fields or elements.
+
+use clap::Args;
+use hansa_client::{Call, Paged};
+
+use crate::terminal::exit::Failure;
+use crate::terminal::text::Encoding;
+
+/// The largest page.
+const PAGE_SIZE: usize = 1000;
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RangeArgs {
+    /// Inclusive lower bound
+    #[arg(long, value_name = "BOUND", conflicts_with = "gt")]
+    gte: Option<String>,
+    /// Exclusive lower bound
+    #[arg(long, value_name = "BOUND")]
+    gt: Option<String>,
+    /// Inclusive upper bound
+    #[arg(long, value_name = "BOUND", conflicts_with = "lt")]
+    lte: Option<String>,
+    /// Exclusive upper bound
+    #[arg(long, value_name = "BOUND")]
+    lt: Option<String>,
+    /// List in descending order
+    #[arg(long)]
+    descending: bool,
+    /// Maximum number of results to print or count
+    #[arg(long, value_name = "N")]
+    pub(super) limit: Option<usize>,
+    /// Print only the number of results
+    #[arg(long)]
+    pub(super) count: bool,
+}
+
+impl RangeArgs {
+    /// Adds the options to a call.
+    ///
+    /// The limit of a list only sets the page size, and the caller stops after enough rows. A list without other options therefore
+    /// also works on nodes that do not support ranges.
+    pub(super) fn apply<R: Paged>(
+        &self,
+        encoding: Encoding,
+        mut call: Call<R>,
+    ) -> Result<Call<R>, Failure> {
+        if let Some(bound) = &self.gte {
+            call = call.gte(encoding.decode(bound)?);
+        }
+        if let Some(bound) = &self.gt {
+            call = call.gt(encoding.decode(bound)?);
+        }
+        if let Some(bound) = &self.lte {
+            call = call.lte(encoding.decode(bound)?);
+        }
+        if let Some(bound) = &self.lt {
+            call = call.lt(encoding.decode(bound)?);
+        }
+        if self.descending {
+            call = call.descending();
+        }
+        Ok(match self.limit {
+            Some(limit) if self.count => call.limit(limit.max(1) as u64),
+            limit => call.page_size(page_size(limit)),
+        })
+    }
+}
+
+/// The page size for a list of at most `limit` rows.
+pub(super) fn page_size(limit: Option<usize>) -> u32 {
+    limit.unwrap_or(PAGE_SIZE).clamp(1, PAGE_SIZE) as u32
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ScanArgs {
+    /// Name of the keyspace
+    pub(super) keyspace: String,
+    /// List only the rows of this partition key, ordered by sort key
+    pub(super) key: Option<String>,
+    /// List only rows whose sort key starts with this prefix
+    #[arg(long, requires = "key")]
+    pub(super) prefix: Option<String>,
+    /// List only rows whose partition key starts with this prefix
+    #[arg(long, conflicts_with = "key", value_name = "PREFIX")]
+    pub(super) key_prefix: Option<String>,
+    /// List only rows that have several concurrent values (siblings)
+    #[arg(long, conflicts_with_all = ["count", "keys_only", "partition_keys"])]
+    pub(super) conflicts: bool,
+    #[command(flatten)]
+    pub(super) range: RangeArgs,
+    /// Print the keys of the rows without their values
+    #[arg(long, conflicts_with = "count")]
+    pub(super) keys_only: bool,
+    /// Print each partition key once
+    #[arg(long, conflicts_with_all = ["key", "count", "keys_only"])]
+    pub(super) partition_keys: bool,
+}
