@@ -5,11 +5,11 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::ShardId;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
 use hansa_consistency::record::Record;
@@ -366,11 +366,27 @@ impl Reader for Disk {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
-        let from = (family, Bytes::copy_from_slice(from));
-        for (key, value) in self.rows.range(from..) {
-            if key.0 != family || to.is_some_and(|to| &key.1[..] >= to) {
-                break;
-            }
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        if to.is_some_and(|to| to <= from) {
+            return Ok(());
+        }
+        let start = Bound::Included((family, Bytes::copy_from_slice(from)));
+        let next_family = Family::ALL.into_iter().find(|it| *it > family);
+        let end = match to {
+            Some(to) => Bound::Excluded((family, Bytes::copy_from_slice(to))),
+            None => next_family.map_or(Bound::Unbounded, |it| Bound::Excluded((it, Bytes::new()))),
+        };
+        for (key, value) in order.arrange(self.rows.range((start, end))) {
             if let Some(value) = self.look(key, Some(value))?
                 && visit(&key.1, value).is_break()
             {

@@ -5,15 +5,17 @@
 //! session, so are later pages. The combined reply has the lowest level, the merged context and the weakest receipt.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::key::{Row, ShardId, prefix_end, sort_prefix};
+use hansa_consistency::key::{KeyRange, Order, Row, ShardId};
 use hansa_consistency::request::{
     Answer, Command, Found, Level, Refusal, Reply, Request, Scan, ScannedRow,
 };
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_jepsen_check::history::range::ScanRange;
 use hansa_jepsen_check::history::{Datum, Held, Op, ROW_TWICE, Record};
 use hansa_jepsen_check::workload::{keyspaces, split_row};
 
@@ -34,6 +36,8 @@ pub struct Several {
     context: Context,
     way: Way,
     rows: BTreeMap<String, Held>,
+    /// The keys of a scan, in the order in which they were returned.
+    returned: Vec<String>,
     twice: bool,
     sum: Option<Reply>,
 }
@@ -53,7 +57,10 @@ enum Way {
 struct Walk {
     /// Begins the keys that are listed.
     start: String,
-    ranges: VecDeque<(Bytes, Bytes)>,
+    ranges: VecDeque<KeyRange>,
+    order: Order,
+    /// The rows that the limit still allows.
+    remaining: usize,
     /// Rows in a page, and how many the page under way can still take.
     page: usize,
     room: usize,
@@ -89,7 +96,10 @@ impl Several {
                 keys: rows.keys().cloned().collect(),
                 asked: BTreeMap::new(),
             },
-            (Op::Scan, _) => Way::Walk(Walk::over(shards, key, context.clone())?),
+            (Op::Scan, _) => {
+                let range = record.range().unwrap_or_default();
+                Way::Walk(Walk::over(shards, key, &range, context.clone())?)
+            }
             _ => return None,
         };
         Some(Several {
@@ -98,6 +108,7 @@ impl Several {
             context,
             way,
             rows: BTreeMap::new(),
+            returned: Vec::new(),
             twice: false,
             sum: None,
         })
@@ -171,6 +182,7 @@ impl Several {
                     else {
                         continue;
                     };
+                    self.returned.push(key.clone());
                     self.twice |= self.rows.contains_key(&key);
                     let held = held(&row.found, &row.etag);
                     self.rows.entry(key).or_insert(held);
@@ -200,27 +212,32 @@ impl Several {
     /// Writes what was shown into the record of an operation that succeeded.
     pub fn fill(&mut self, record: &mut Record) {
         record.value = Some(Datum::Rows(std::mem::take(&mut self.rows)));
+        if record.range().is_some() {
+            record.set_returned(&self.returned);
+        }
         record.error = self.twice.then(|| ROW_TWICE.to_owned());
     }
 }
 
 impl Walk {
     /// Over the rows of one key, or over the whole keyspace where `key` names none.
-    fn over(shards: u16, key: &str, context: Context) -> Option<Walk> {
+    fn over(shards: u16, key: &str, range: &ScanRange, context: Context) -> Option<Walk> {
         let (_, name) = split_key(key);
         let (ranges, page) = match name.contains('/') {
             true => {
                 let (partition, sort) = split_row(name);
-                let from = sort_prefix(REGISTERS, shards, partition.as_bytes(), sort.as_bytes());
-                let to = prefix_end(&from)?;
-                (VecDeque::from([(from, to)]), PAGE)
+                let row = Row::new(REGISTERS, shards, partition.as_bytes(), b"", None).ok()?;
+                let lower = bound(range.gte.as_deref(), range.gt.as_deref());
+                let upper = bound(range.lte.as_deref(), range.lt.as_deref());
+                let keys = KeyRange::sort_keys(&row, sort.as_bytes(), (lower, upper));
+                (VecDeque::from([keys]), PAGE)
             }
             false => {
                 let shards = (0..shards).map(|index| {
                     let keyspace = REGISTERS;
                     let shard = ShardId { keyspace, index };
                     let from = Bytes::copy_from_slice(&shard.prefix());
-                    Some((from, Bytes::copy_from_slice(&shard.end()?)))
+                    Some(KeyRange::new(from, Bytes::copy_from_slice(&shard.end()?)))
                 });
                 (shards.collect::<Option<_>>()?, WHOLE_PAGE)
             }
@@ -228,6 +245,12 @@ impl Walk {
         Some(Walk {
             start: key.to_owned(),
             ranges,
+            order: if range.descending {
+                Order::Descending
+            } else {
+                Order::Ascending
+            },
+            remaining: range.limit.unwrap_or(usize::MAX),
             page,
             room: page,
             seen: context,
@@ -236,13 +259,8 @@ impl Walk {
 
     /// What is asked next; `None` at the end.
     fn next(&self, level: Level) -> Option<Request> {
-        let (from, to) = self.ranges.front()?.clone();
-        let scan = Scan {
-            keyspace: REGISTERS,
-            from,
-            to,
-            limit: self.room,
-        };
+        let range = self.ranges.front().filter(|_| self.remaining > 0)?;
+        let scan = Scan::new(REGISTERS, range, self.order, self.room.min(self.remaining));
         Some(request(Command::Scan(scan), level, self.seen.clone()))
     }
 
@@ -250,15 +268,24 @@ impl Walk {
     fn went_on(&mut self, rows: &[ScannedRow], next: Option<&Bytes>, seen: &Context) -> bool {
         self.seen.join(seen);
         match (next, self.ranges.front_mut()) {
-            (Some(next), Some((from, _))) => from.clone_from(next),
+            (Some(next), Some(range)) => *range = range.remainder(self.order, next.clone()),
             _ => drop(self.ranges.pop_front()),
         }
+        self.remaining = self.remaining.saturating_sub(rows.len());
         self.room = self.room.saturating_sub(rows.len());
         let full = self.room == 0;
         if full {
             self.room = self.page;
         }
         full
+    }
+}
+
+fn bound<'a>(inclusive: Option<&'a str>, exclusive: Option<&'a str>) -> Bound<&'a [u8]> {
+    match (inclusive, exclusive) {
+        (Some(sort), _) => Bound::Included(sort.as_bytes()),
+        (None, Some(sort)) => Bound::Excluded(sort.as_bytes()),
+        (None, None) => Bound::Unbounded,
     }
 }
 
