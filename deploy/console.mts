@@ -15,12 +15,18 @@ try {
   await says("sign in");
   await signIn(process.env.HANSA_TOKEN ?? "");
   await says("serving eventual, session, strong");
+  await page.locator("#nodes tr", { hasText: "in use" }).nth(2).waitFor();
+  await page.click("#to-activity");
   await page.selectOption("#followed", "profiles");
   await page.locator("#following", { hasText: "Following profiles" }).waitFor();
+  await page.click("#to-data");
   await page.selectOption("#keyspace", "profiles");
   await page.fill("#key", "console/followed");
+  await page.press("#key", "Enter");
   await page.fill("#value", "<b>as it was written</b>");
   await page.click("#write");
+  await page.locator("#rows", { hasText: "<b>as it was written</b>" }).waitFor();
+  await page.click("#to-activity");
   await page.locator("#changes", { hasText: "<b>as it was written</b>" }).waitFor();
   await page.locator("#consumers", { hasText: "no active workers" }).waitFor();
   await page.click("#sign-out");

@@ -4,7 +4,7 @@
 #   client.py   over gRPC, with what server reflection tells
 #   client.mts  over HTTP, compiled strictly and run by Node.js
 #   curl        does what docs/build/http.md shows
-#   a browser   opens the console of a node, headless, and finds what was written
+#   a browser   uses the console, and follows changes through nginx across a restart (browser.test.mts)
 #   Prometheus  scrapes the nodes, and answers all that the dashboard and the alerts ask
 #
 # Then the nodes start again, with certificates: who shows one is answered over TLS, who shows none is refused, and openssl gets
@@ -196,9 +196,9 @@ run_typescript() {
     [[ -n $fetching ]] || not_run "Node.js with npm is missing" || return 0
     wait "$fetching" || not_run "npm: $(tail -n 1 "$work/npm.out")" || return 0
     fetching=''
-    cp "$here/client.mts" "$here/console.mts" "$work/npm/"
+    cp "$here/client.mts" "$here/console.mts" "$here/browser.test.mts" "$work/npm/"
     (cd "$work/npm" && node_modules/.bin/tsc --strict --target es2022 --module nodenext \
-        --lib esnext,dom --types node client.mts console.mts) || fail "it does not compile"
+        --lib esnext,dom --types node client.mts console.mts browser.test.mts) || fail "it does not compile"
     local urls=("${pages[@]/#/http://}")
     client_from_each client.mts urls node "$work/npm/client.mjs"
 }
@@ -218,27 +218,14 @@ run_curl() {
     say "$count curl commands to $1: ok"
 }
 
-# The console shows every region, and a row that its address names at every level.
+# The console and server-sent events. The test stops nodes, so it starts a cluster of its own.
 run_browser() {
-    step="console in a browser"
-    local page words
+    step="browser"
     browser=$(command -v chromium || command -v google-chrome) || not_run "chromium is missing" || return 0
-    env -i "$binary" kv put profiles console/shown "from a console" --level strong --endpoint "${clients[0]}" >"$work/put.out" 2>&1 ||
-        fail "$(cat "$work/put.out")"
-    page=http://${pages[1]}/ui#profiles/console%2Fshown
-    look() {
-        timeout 120 "$browser" --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage --hide-scrollbars \
-            --user-data-dir="$work/browser" --window-size=1280,1500 --virtual-time-budget=9000 "$@" "$page" 2>"$work/browser.out"
-    }
-    look --dump-dom >"$work/page.html" || fail "$browser: $(tail -n 1 "$work/browser.out")"
-    for words in "serving eventual, session, strong" "${regions[@]}" voting "from a console"; do
-        grep -qF -- "$words" "$work/page.html" || fail "the console does not show \"$words\""
-    done
-    # Once at each level.
-    words=$(grep -oF '<td class="wide">from a console</td>' "$work/page.html" | wc -l) || true
-    ((words == 3)) || fail "the row is shown $words times, not at each of three levels"
-    [[ -z $shot ]] || look --screenshot="$(realpath "$shot")"
-    say "console of ${regions[1]}: ok"
+    [[ -f $work/npm/browser.test.mjs ]] || not_run "the test was not compiled" || return 0
+    PATH=$PATH:/usr/sbin command -v nginx >/dev/null || missing=yes
+    PATH=$PATH:/usr/sbin timeout 600 node "$work/npm/browser.test.mjs" "$binary" "$browser" "$here/../docs" ${shot:+"$shot"} ||
+        fail "see the error above"
 }
 
 # A Prometheus of its own, with the shipped rules.

@@ -1,4 +1,4 @@
-//! The web console: a page that shows the node's state and the result of a read at each consistency level.
+//! The web console: the cluster's health and nodes, a data browser, and recent activity.
 //!
 //! The files in `http/console/` are compiled into the binary, starting with `index.html`. The page loads nothing from
 //! other servers.
@@ -9,7 +9,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 
 /// Path, type and text of each file.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 11] = [
     (
         "/ui",
         "text/html; charset=utf-8",
@@ -22,6 +22,9 @@ const FILES: [(&str, &str, &str); 8] = [
     ),
     ("/ui/console.js", SCRIPT, include_str!("console/console.js")),
     ("/ui/api.js", SCRIPT, include_str!("console/api.js")),
+    ("/ui/view.js", SCRIPT, include_str!("console/view.js")),
+    ("/ui/nodes.js", SCRIPT, include_str!("console/nodes.js")),
+    ("/ui/data.js", SCRIPT, include_str!("console/data.js")),
     ("/ui/live.js", SCRIPT, include_str!("console/live.js")),
     ("/ui/map.js", SCRIPT, include_str!("console/map.js")),
     ("/ui/figures.js", SCRIPT, include_str!("console/figures.js")),

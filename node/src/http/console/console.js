@@ -1,10 +1,13 @@
-// Shows how a node is, again and again.
-import { TOKEN, call, fill, row, samples, text, time } from "./api.js";
+// The console's entry point: switches between the pages, and polls the node.
+import { TOKEN, call, samples } from "./api.js";
+import { browse, offerKeyspaces } from "./data.js";
 import { figures } from "./figures.js";
 import { consumers, live } from "./live.js";
 import { map } from "./map.js";
-import { query } from "./query.js";
+import { nodes, verdict } from "./nodes.js";
+import { addressParts, byId, element, fill, link, preview, row, say, text, time } from "./view.js";
 
+const PAGES = ["cluster", "data", "activity"];
 /** Milliseconds between two looks at the node. */
 const EVERY = 2000;
 /** Conflicts are shown that were found so many milliseconds ago at most. */
@@ -12,20 +15,15 @@ const LATELY = 300_000;
 /** Conflicts that are shown. */
 const SHOWN = 10;
 
-function say(id, words, kind = "") {
-  const place = document.getElementById(id);
-  place.textContent = words;
-  place.className = kind;
-}
-
 function health(status) {
-  say("who", `${status.node} in ${status.region} · cluster ${status.cluster_id} · ${status.version} · up ${time(status.uptime_ms)}`);
+  say("who", `${status.node} in ${status.region} · cluster ${status.cluster_id}`);
   const trouble = status.disk_trouble || status.clock_trouble || status.damage || status.awaiting || status.certs_trouble;
   if (status.removed) say("health", "removed from the cluster", "bad");
   else if (trouble) say("health", trouble, "bad");
   else if (status.drained) say("health", "drained: clients are sent to other nodes", "bad");
+  else if (status.witness) say("health", "witness: clients are sent to other nodes");
   else if (!status.levels.length) say("health", "not serving requests", "bad");
-  else say("health", `serving ${status.levels.join(", ")}`, status.levels.includes("strong") ? "good" : "bad");
+  else say("health", `serving ${status.levels.join(", ")}`, status.levels.includes("strong") ? "" : "bad");
 }
 
 function keyspaces(topology, status, metrics) {
@@ -33,38 +31,31 @@ function keyspaces(topology, status, metrics) {
   const lost = new Map(metrics.filter((it) => it.name === "hansa_conflicts_total").map((it) => [it.labels.keyspace, it.value]));
   const rows = topology.keyspaces.map((it) =>
     row([
-      it.name,
-      it.type,
+      it.type === "keys" ? it.name : link(it.name, it.name),
+      element("span", "pill", it.type),
       it.default_level,
+      it.regions.length === topology.regions.length ? "all" : it.regions.join(", "),
       [`${held.get(it.name) ?? 0} of ${it.shards}`, "n"],
       [String(it.replicas), "n"],
-      it.regions.length === topology.regions.length ? "all" : it.regions.join(", "),
       [String(lost.get(it.name) ?? 0), "n"],
     ]),
   );
   fill("keyspaces", rows, "none");
 }
 
+/** A link to a row in the data browser. */
+function rowLink({ keyspace, key, sort }) {
+  const parts = [keyspace, key, ...(sort === "" ? [] : [sort])];
+  return link(preview(parts.map(text).join(" / ")), ...parts);
+}
+
 function conflicts(found) {
-  const rows = found.toReversed().map((it) => {
-    const name = [it.keyspace, text(it.key), text(it.sort)].filter((part) => part !== "").join("/");
-    return row([`${time(Date.now() - it.found_ms)} ago`, [name, "wide"], it.winner.region, it.loser.region]);
-  });
-  fill("conflicts", rows, "none");
+  const line = (it) => row([`${time(Date.now() - it.found_ms)} ago`, [rowLink(it), "wide"], it.winner.region, it.loser.region]);
+  fill("conflicts", found.toReversed().map(line), "none");
 }
 
 function hot(keys) {
-  const name = (it) => {
-    const parts = [it.keyspace, it.key, ...(it.sort === "" ? [] : [it.sort])];
-    const words = parts.map(text).join("/");
-    // Other bytes can not be typed into the form.
-    if (!parts.every((part) => typeof part === "string")) return words;
-    const link = document.createElement("a");
-    link.href = `#${parts.map(encodeURIComponent).join("/")}`;
-    link.textContent = words;
-    return link;
-  };
-  fill("hot", keys.map((it) => row([[name(it), "wide"], [it.per_second.toFixed(0), "n"]])), "none");
+  fill("hot", keys.map((it) => row([[rowLink(it), "wide"], [it.per_second.toFixed(0), "n"]])), "none");
 }
 
 function repair(progress) {
@@ -99,63 +90,80 @@ async function newest(metrics) {
   return known.conflicts.filter((it) => Number(it.found_ms) >= since);
 }
 
-async function look(topology) {
-  const asked = [call("admin", "status"), samples(), call("admin", "repair"), call("admin", "hot_keys")];
-  const [status, metrics, progress, hottest] = await Promise.all(asked);
+/** Shows the page that the address names: `#/PAGE`, or `#KEYSPACE/KEY/SORT` for the data browser. */
+function route() {
+  const [keyspace, ...rest] = addressParts();
+  const page = keyspace ? "data" : (PAGES.find((it) => it === rest[0]) ?? PAGES[0]);
+  for (const it of PAGES) {
+    byId(it).hidden = it !== page;
+    byId(`to-${it}`).ariaCurrent = it === page ? "page" : null;
+  }
+  if (page === "data") browse(keyspace || undefined, ...rest);
+}
+
+let isRouting = false;
+
+async function refresh() {
+  const topology = await call("admin", "topology");
+  offerKeyspaces(topology.keyspaces);
+  live(topology.keyspaces);
+  if (!isRouting) {
+    // The data browser needs the keyspaces.
+    isRouting = true;
+    window.addEventListener("hashchange", route);
+    route();
+  }
+  const calls = ["check", "status", "repair", "hot_keys"].map((name) => call("admin", name));
+  const [metrics, check, status, progress, hottest] = await Promise.all([samples(), ...calls]);
+  locked(false);
+  verdict(check);
   health(status);
+  nodes(check, status, topology);
   map(status);
   figures(metrics);
   keyspaces(topology, status, metrics);
-  conflicts(await newest(metrics));
   repair(progress);
   hot(hottest.keys);
-  await consumers(metrics);
+  await Promise.all([newest(metrics).then(conflicts, (error) => fill("conflicts", [], error.message)), consumers(metrics)]);
 }
 
-/** Says why there is nothing to show, and asks for a token where one would help. */
+/** Shows why the node could not be polled, and asks for a token if one would help. */
 function trouble(error) {
   const isRefused = ["UNAUTHENTICATED", "ACCESS_DENIED"].includes(error.refusal?.reason);
-  const why = sessionStorage.getItem(TOKEN) ? error.message : "sign in with the token of a user who has the status and metrics permissions";
-  say("health", isRefused ? why : `the node is not responding: ${error.message}`, "bad");
+  let why = error.refusal ? error.message : `the node is not responding: ${error.message}`;
+  if (isRefused && !sessionStorage.getItem(TOKEN)) why = "sign in with the token of a user who has the status and metrics permissions";
+  say("health", why, "bad");
+  verdict({ severity: "unknown", can_lose: `The console cannot check the cluster: ${why}`, findings: [] });
   locked(isRefused);
 }
 
 function locked(isRefused) {
-  document.getElementById("sign-in").hidden = !isRefused;
+  byId("sign-in").hidden = !isRefused;
   document.querySelector("main").hidden = isRefused;
 }
 
 /** Another user begins with an empty page. */
 function signing() {
-  const out = document.getElementById("sign-out");
+  const out = byId("sign-out");
   out.hidden = !sessionStorage.getItem(TOKEN);
   out.onclick = () => {
     sessionStorage.removeItem(TOKEN);
     location.reload();
   };
-  document.getElementById("sign-in").onsubmit = (event) => {
+  byId("sign-in").onsubmit = (event) => {
     event.preventDefault();
-    sessionStorage.setItem(TOKEN, document.getElementById("token").value.trim());
+    sessionStorage.setItem(TOKEN, byId("token").value.trim());
     location.reload();
   };
 }
 
 async function begin() {
   signing();
-  let topology;
   for (;;) {
-    try {
-      if (!topology) {
-        topology = await call("admin", "topology");
-        query(topology.keyspaces);
-        live(topology.keyspaces);
-      }
-      await look(topology);
-      locked(false);
-    } catch (error) {
-      trouble(error);
-    }
+    await refresh().catch(trouble);
     await new Promise((resolve) => setTimeout(resolve, EVERY));
+    // Each poll makes this node query all others, which a tab in the background does not justify.
+    if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
   }
 }
 

@@ -1,5 +1,5 @@
 // Throughput and latency of each level, worked out from two looks at /metrics.
-import { fill, row, shape, time } from "./api.js";
+import { fill, row, shape, time } from "./view.js";
 
 const LEVELS = ["eventual", "session", "bounded", "sla", "strong"];
 /** Looks at /metrics are kept for so long, seconds. */

@@ -1,5 +1,6 @@
 // Named consumers, and the changes of one keyspace as they happen. Not by `EventSource`, which can show no token.
-import { call, fill, row, text, time } from "./api.js";
+import { call } from "./api.js";
+import { byId, fill, link, offer, preview, row, say, text, time } from "./view.js";
 
 /** Changes that are shown. */
 const SHOWN = 20;
@@ -15,26 +16,27 @@ function holds(change) {
   return change.total ?? text(change.value ?? change.element ?? "");
 }
 
-function line(change) {
+function line(keyspace, change) {
   const when = new Date(Number(BigInt(change.hlc) >> 16n)).toLocaleTimeString();
   const name = [change.key, change.sort, ...Object.values(change.field ?? {})].map(text).filter(Boolean).join(" / ");
-  return row([when, change.region, change.current ? change.kind : `${change.kind}, replaced`, name, [holds(change).slice(0, 200), "wide"]]);
+  const kind = change.current ? change.kind : `${change.kind}, replaced`;
+  const value = holds(change);
+  return row([when, change.region, kind, [link(preview(name), keyspace, change.key, change.sort), "wide"], [value && preview(value), "wide"]]);
 }
 
 async function follow(keyspace, number) {
-  const told = document.getElementById("following");
   let [cursor, lines] = [undefined, []];
   while (number === newest) {
     try {
       const reply = await call("kv", "changes", { keyspace, cursor, without_parts: true, wait_ms: cursor ? WAIT : 0 });
       if (number !== newest) return;
       cursor = reply.cursor;
-      lines = [...reply.changes.slice(-SHOWN).reverse().map(line), ...lines].slice(0, SHOWN);
+      lines = [...reply.changes.slice(-SHOWN).reverse().map((it) => line(keyspace, it)), ...lines].slice(0, SHOWN);
       fill("changes", lines, "no changes yet");
-      [told.textContent, told.className] = [`Following ${keyspace}.`, "good"];
+      say("following", `Following ${keyspace}.`, "good");
     } catch (error) {
       if (number !== newest) return;
-      [told.textContent, told.className] = [error.message, "bad"];
+      say("following", error.message, "bad");
       // Only the newest are shown anyway.
       if (error.refusal?.reason === "CURSOR_TOO_OLD") cursor = undefined;
       await new Promise((resolve) => setTimeout(resolve, PAUSE));
@@ -42,15 +44,16 @@ async function follow(keyspace, number) {
   }
 }
 
-/** Offers the keyspaces, and listens. */
+/** Updates the list of keyspaces whose changes the user can follow. */
 export function live(keyspaces) {
-  const chosen = document.getElementById("followed");
-  chosen.replaceChildren(new Option("none", ""), ...keyspaces.map(({ name }) => new Option(name)));
-  chosen.addEventListener("change", () => {
+  const readable = keyspaces.filter((it) => it.type !== "keys");
+  offer("followed", [["", "none"], ...readable.map(({ name }) => [name, name])]);
+  if (!byId("followed").value) fill("changes", [], "Choose a keyspace to see its changes as they happen.");
+  byId("followed").onchange = ({ target }) => {
     newest += 1;
-    document.getElementById("following").textContent = "";
-    if (chosen.value) follow(chosen.value, newest);
-  });
+    say("following", "");
+    if (target.value) follow(target.value, newest);
+  };
 }
 
 function consumer({ name, spec, slices }) {

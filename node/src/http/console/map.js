@@ -1,22 +1,11 @@
 // The regions around this one, as far away as their round trips are long.
-import { fill, row, shape, time } from "./api.js";
+import { row, shape, time } from "./view.js";
 
 const WIDTH = 560;
 /** Two others stand in a line with this one. */
-const height = (others) => (others > 2 ? 300 : 110);
-const NEAR = 70;
+const height = (others) => (others > 2 ? 300 : 90);
+const NEAR = 85;
 const FAR = 125;
-
-/** Returns a peer's state and its style. A peer that rebalancing adds or removes votes only in some stages. */
-function state(peer, status) {
-  if (peer.evicted) return ["evicted", "bad"];
-  if (!peer.reachable) return ["unreachable", "bad"];
-  if (peer.clock_disputed) return ["clock is wrong", "bad"];
-  if (peer.lost) return ["recovering lost data", "bad"];
-  if (status.move_stage === "learning" && status.joining.includes(peer.node)) return ["joining", ""];
-  if (status.move_stage === "moved" && status.leaving.includes(peer.node)) return ["leaving", ""];
-  return peer.votes ? ["voting", "good"] : ["starting", ""];
-}
 
 /** Peers of one region as one. */
 function regions(peers) {
@@ -33,7 +22,7 @@ function regions(peers) {
   return [...found.values()];
 }
 
-/** Draws the regions and lists their nodes. */
+/** Draws the regions and lists the round-trip times between them. */
 export function map(status) {
   const others = regions(status.peers.filter((peer) => peer.region !== status.region));
   const farthest = Math.max(1, ...others.map((it) => it.trip ?? 0));
@@ -57,12 +46,6 @@ export function map(status) {
   const words = others.map((it) => `${it.name}: ${it.here ? time(it.trip) : "cut off"}`).join(", ");
   const frame = { viewBox: `0 0 ${WIDTH} ${height(others.length)}`, role: "img", "aria-label": `Round-trip times from ${status.region}: ${words}` };
   document.getElementById("map").replaceChildren(shape("svg", frame, ...lines, ...places));
-
-  const peers = status.peers.map((peer) => {
-    const trip = peer.rtt_us === undefined ? "–" : time(Number(peer.rtt_us) / 1000);
-    return row([peer.node, peer.region, state(peer, status), [trip, "n"], [time(peer.staleness_ms), "n"]]);
-  });
-  fill("peers", peers, "this node has no peers");
   matrix(status, others);
 }
 
@@ -74,7 +57,7 @@ function matrix(status, others) {
   const between = (from, to) => trips.get(`${from} ${to}`) ?? trips.get(`${to} ${from}`);
   const table = document.getElementById("trips");
   table.hidden = names.length < 3;
-  const head = row(["", ...names.map((name) => [name, "n"])]);
+  const head = row(["", ...names.map((name) => [name, "n"])], "th");
   const lines = names.map((from) => row([from, ...names.map((to) => [from === to ? "" : time(between(from, to)), "n"])]));
   table.tHead.replaceChildren(head);
   table.tBodies[0].replaceChildren(...lines);
