@@ -5,6 +5,7 @@
 mod sink;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -21,6 +22,7 @@ const FORMAT: u32 = 1;
 
 pub(crate) struct Config {
     pub(crate) connection: ConnectionOptions,
+    pub(crate) metrics_listen: Option<SocketAddr>,
     pub(crate) sinks: Vec<(Source, SinkKind)>,
 }
 
@@ -33,6 +35,7 @@ struct File {
     certs: Option<PathBuf>,
     user: Option<String>,
     token_file: Option<PathBuf>,
+    metrics_listen: Option<String>,
     #[serde(default)]
     sink: Vec<Sink>,
 }
@@ -61,9 +64,17 @@ impl Config {
                 "two sinks are named {}: rename one",
                 sink.name
             );
-            let work = sink.work().with_context(|| format!("sink {}", sink.name))?;
-            sinks.push((sink.source(), work));
+            let source = sink.source();
+            let work = sink
+                .work(&source)
+                .with_context(|| format!("sink {}", sink.name))?;
+            sinks.push((source, work));
         }
+        let metrics_listen = file.metrics_listen.map(|it| {
+            it.parse::<SocketAddr>().ok().context(
+            "`metrics_listen` is not a valid address: write IP:PORT, such as \"127.0.0.1:9464\""
+        )
+        });
         let endpoints = file.endpoints.iter();
         let connection = ConnectionOptions {
             endpoints: endpoints
@@ -74,7 +85,11 @@ impl Config {
             user: file.user,
             token_file: file.token_file,
         };
-        Ok(Config { connection, sinks })
+        Ok(Config {
+            connection,
+            metrics_listen: metrics_listen.transpose()?,
+            sinks,
+        })
     }
 }
 

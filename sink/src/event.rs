@@ -109,7 +109,7 @@ pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, 
     let mut all = vec![
         ("specversion", json!("1.0")),
         ("id", json!(id(change).to_string())),
-        ("source", json!(format!("/keyspaces/{keyspace}"))),
+        ("source", json!(source(keyspace))),
         ("type", json!(format!("hansa.{}", change.kind.name()))),
         ("subject", json!(text(&change.key.partition))),
         ("time", json!(time(change.written_at))),
@@ -125,7 +125,12 @@ pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, 
     all
 }
 
-fn time(time: SystemTime) -> String {
+/// The `source` attribute of a keyspace's events.
+pub(crate) fn source(keyspace: &str) -> String {
+    format!("/keyspaces/{keyspace}")
+}
+
+pub(crate) fn time(time: SystemTime) -> String {
     let ms = milliseconds(time).clamp(0, TIME_MS_MAX).unsigned_abs();
     let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(ms);
     humantime::format_rfc3339_millis(time).to_string()

@@ -4,144 +4,169 @@
 //! own message key, so log compaction keeps the latest message of every row. `member.rs` pulls and acknowledges the
 //! changes.
 //!
-//! Read this file first, then `kafka/settings.rs`, which builds the producer's configuration.
+//! Reading order:
+//!
+//! 1. This file: sends messages and waits for their acknowledgments.
+//! 2. `kafka/message.rs`: the format of a message.
+//! 3. `kafka/settings.rs` and `kafka/log.rs`: librdkafka's configuration and log.
+//! 4. `kafka/split.rs`: resends a rejected batch in smaller parts.
+//! 5. `kafka/prune.rs` and `kafka/reader.rs`: remove deleted rows from the topic after a rewind.
 
+mod log;
+mod message;
+mod prune;
+mod reader;
 mod settings;
+mod split;
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use anyhow::anyhow;
-use hansa_client::{Change, Delivery};
-use rdkafka::ClientContext;
-use rdkafka::error::KafkaError;
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
-use serde_json::{Value as Json, json};
+use hansa_client::{Client, Delivery};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::producer::{FutureProducer, Producer as _};
+use tokio::sync::{Mutex, RwLock};
 use tokio::time::{Instant, timeout_at};
 
-use crate::event::{self, Payload};
-use crate::follow::{Source, ThrottledLog};
-use crate::member::{DeliveryOutcome, Destination};
-pub(crate) use settings::Topic;
+use self::log::Log;
+use self::message::Message;
+use self::prune::Prepared;
+pub(crate) use self::settings::Topic;
+use self::split::{Report, Split};
+use crate::follow::Source;
+use crate::member::{DeliveryOutcome, Destination, Position};
 
-/// How the key of a row of several parts begins.
-const PARTS_BEGIN: &[u8] = b"[\"";
-
-/// Why a message has failed whose time is over.
 const UNCONFIRMED: &str = "Kafka did not acknowledge the message within `timeout`";
 
 pub(crate) struct Kafka {
-    keyspace: String,
-    topic: String,
-    timeout: Duration,
-    producer: FutureProducer<BrokerErrorLog>,
-}
-
-/// Says why brokers are not reached: a message only learns that its time is over.
-struct BrokerErrorLog(ThrottledLog);
-
-impl ClientContext for BrokerErrorLog {
-    fn error(&self, _: KafkaError, reason: &str) {
-        self.0.warn(&format!("Kafka: {reason}"));
-    }
+    client: Client,
+    source: Source,
+    topic: Topic,
+    log: Log,
+    producer: FutureProducer<Log>,
+    /// librdkafka batches the messages of all workers together. A worker that must control the contents of a batch takes the
+    /// write lock. All other sends take the read lock.
+    producer_turn: RwLock<()>,
+    /// Held by the worker that prunes the topic.
+    preparing: Mutex<()>,
+    /// `None` at startup and during pruning.
+    prepared: std::sync::Mutex<Option<Prepared>>,
 }
 
 impl Kafka {
-    pub(crate) fn open(source: &Source, topic: Topic) -> anyhow::Result<Kafka> {
-        let error_log = BrokerErrorLog(ThrottledLog::new(&source.name));
-        let producer = topic.settings.create_with_context(error_log);
+    pub(crate) fn open(client: &Client, source: &Source, topic: &Topic) -> anyhow::Result<Kafka> {
+        let (number, version) = rdkafka::util::get_rdkafka_version();
+        let log = Log {
+            health: Arc::clone(&source.health),
+            authentication_hint: topic.scram_warning(number, &version),
+            omits_setting_warnings: false,
+        };
+        if let Some(warning) = &log.authentication_hint {
+            source.health.log(&format!("warning: {warning}"));
+        }
+        let producer = topic.producer_settings().create_with_context(log.clone());
         Ok(Kafka {
-            keyspace: source.keyspace.clone(),
-            topic: topic.name,
-            timeout: topic.timeout,
+            client: client.clone(),
+            source: source.clone(),
+            topic: topic.clone(),
+            log,
             producer: producer.map_err(settings::refusal)?,
+            producer_turn: RwLock::default(),
+            preparing: Mutex::default(),
+            prepared: std::sync::Mutex::default(),
         })
     }
 
-    fn send(&self, change: &Change) -> Result<DeliveryFuture, KafkaError> {
-        let data = Payload::of(change);
-        let mut headers = OwnedHeaders::new();
-        for (name, value) in event::attributes(&self.keyspace, change) {
-            let value = match value {
-                Json::String(text) => text,
-                other => other.to_string(),
-            };
-            let (key, value) = (&format!("ce_{name}"), Some(&value));
-            headers = headers.insert(Header { key, value });
+    /// Sends the messages in order. Takes no longer than the sink's timeout.
+    async fn produce(&self, messages: &[Message]) -> DeliveryOutcome {
+        let due = Instant::now() + self.topic.timeout;
+        let mut split = Split::new(messages.iter().map(|it| &it.key[..]).collect());
+        if let Ok(_shared) = timeout_at(due, self.producer_turn.read()).await
+            && let Some(group) = split.next_group()
+        {
+            let reports = self.send(messages, &group, due).await;
+            let rejected = reports.iter().find(|it| matches!(it, Report::Rejected(_)));
+            if let Some(Report::Rejected(why)) = rejected {
+                self.source.health.warn(&format!(
+                    "resending a rejected batch in smaller parts ({why}); if this is frequent, \
+                     set `kafka.batch.size` below the topic's max.message.bytes"
+                ));
+            }
+            split.record(&group, reports, false);
         }
-        if let Some(data) = &data {
-            let (key, value) = ("content-type", Some(data.media_type()));
-            headers = headers.insert(Header { key, value });
+        if !split.is_finished()
+            && let Ok(_exclusive) = timeout_at(due, self.producer_turn.write()).await
+        {
+            while Instant::now() < due
+                && let Some(group) = split.next_group()
+            {
+                let reports = self.send(messages, &group, due).await;
+                split.record(&group, reports, true);
+            }
         }
-        let (row, field) = (&change.key, event::field(change));
-        let rest = [
-            Some(&row.sort[..]).filter(|it| !it.is_empty()),
-            field.as_deref(),
-            change.element.as_deref(),
-        ];
-        let key = key(&row.partition, rest);
-        let mut record = FutureRecord::to(&self.topic).key(&key).headers(headers);
-        // A message without a value deletes its key, so an element of a set gets an empty one.
-        if !event::is_gone(change) {
-            record = record.payload(data.as_ref().map_or(&[][..], Payload::bytes));
+        let fatal = self.producer.client().fatal_error();
+        DeliveryOutcome {
+            end: fatal.map(|(_, why)| anyhow!("the Kafka producer failed permanently: {why}")),
+            ..split.outcome
         }
-        self.producer.send_result(record).map_err(|it| it.0)
+    }
+
+    /// Sends the messages with the indexes in `group`, and waits for their reports until `due`.
+    async fn send(&self, messages: &[Message], group: &[usize], due: Instant) -> Vec<Report> {
+        let mut sent = Vec::new();
+        for index in group {
+            let record = messages[*index].record(&self.topic.name);
+            sent.push(self.producer.send_result(record).map_err(|it| it.0));
+        }
+        let mut reports = Vec::new();
+        for sent in sent {
+            // A message that times out here may still arrive, but not after a later message, because the producer keeps their order.
+            reports.push(match sent {
+                Err(error) => report_of(&error),
+                Ok(report) => match timeout_at(due, report).await {
+                    Ok(Ok(Ok(_))) => Report::Stored,
+                    Ok(Ok(Err((error, _)))) => report_of(&error),
+                    Ok(Err(_)) | Err(_) => Report::Unavailable(UNCONFIRMED.to_owned()),
+                },
+            });
+        }
+        reports
     }
 }
 
-/// The partition key as it is, or a JSON list of the row's parts. No two rows share one, so compaction keeps each.
-fn key(partition: &[u8], rest: [Option<&[u8]>; 3]) -> Vec<u8> {
-    let count = rest
-        .iter()
-        .rposition(Option::is_some)
-        .map_or(0, |it| it + 1);
-    if count == 0 && !partition.starts_with(PARTS_BEGIN) {
-        return partition.to_vec();
+/// Only the listed errors depend on the messages. Any other error, such as a missing topic or permission, would fail every message.
+fn report_of(error: &KafkaError) -> Report {
+    let why = format!("Kafka: {error}");
+    match error.rdkafka_error_code() {
+        Some(
+            RDKafkaErrorCode::MessageSizeTooLarge
+            | RDKafkaErrorCode::MessageBatchTooLarge
+            | RDKafkaErrorCode::InvalidMessageSize
+            | RDKafkaErrorCode::InvalidMessage
+            | RDKafkaErrorCode::InvalidRecord,
+        ) => Report::Rejected(why),
+        _ => Report::Unavailable(why),
     }
-    let parts = [Some(partition)].into_iter().chain(rest).take(1 + count);
-    let parts: Json = parts.map(|it| json!(it.map(event::text))).collect();
-    parts.to_string().into_bytes()
 }
 
 impl Destination for Kafka {
-    async fn deliver(&self, deliveries: Vec<Delivery>) -> DeliveryOutcome {
-        let (mut outcome, due) = (DeliveryOutcome::default(), Instant::now() + self.timeout);
-        let sent: Vec<_> = deliveries
-            .into_iter()
-            .map(|it| (self.send(&it.change), it.handle))
-            .collect();
-        for (sent, handle) in sent {
-            // A message that is given up here may still arrive, but not behind a later one: this producer keeps their order.
-            let error = match sent {
-                Err(error) => Some(error),
-                Ok(report) => match timeout_at(due, report).await {
-                    Ok(Ok(Ok(_))) => {
-                        outcome.done.push(handle);
-                        continue;
-                    }
-                    Ok(Ok(Err((error, _)))) => Some(error),
-                    Ok(Err(_)) | Err(_) => None,
-                },
-            };
-            let why = error.map_or(UNCONFIRMED.to_owned(), |it| format!("Kafka: {it}"));
-            outcome.fail(handle, &why, None);
+    async fn deliver(&self, deliveries: &[Delivery], position: Position) -> DeliveryOutcome {
+        let mut messages = Vec::new();
+        for Delivery { change, .. } in deliveries {
+            messages.push(Message::of_change(
+                &self.source.keyspace,
+                change,
+                position.generation,
+            ));
         }
-        let fatal = self.producer.client().fatal_error();
-        outcome.end = fatal.map(|(_, why)| anyhow!("the Kafka producer failed permanently: {why}"));
-        outcome
+        self.produce(&messages).await
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn is_prepared(&self, position: Position) -> bool {
+        !self.needs_pruning_check(position)
+    }
 
-    #[test]
-    fn no_two_rows_share_a_key() {
-        let (b, none) = (Some(&b"b"[..]), [None; 3]);
-        assert_eq!(key(b"\0a\xff", none), b"\0a\xff");
-        assert_eq!(key(b"a\xff", [b, None, None]), br#"["a%FF","b"]"#);
-        assert_eq!(key(b"a", [None, None, b]), br#"["a",null,null,"b"]"#);
-        assert_eq!(key(br#"["a","b"]"#, none), br#"["[\"a\",\"b\"]"]"#);
+    async fn prepare(&self, position: Position) -> anyhow::Result<()> {
+        self.prune_if_needed(position).await
     }
 }

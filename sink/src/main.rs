@@ -16,37 +16,43 @@
 //!
 //! 1. `config/`: parses and validates the configuration file. `file.rs` reads small files, and `connect.rs` builds the
 //!    client.
-//! 2. `member.rs`: the loop that pulls, delivers and acknowledges changes.
-//! 3. `event.rs`: represents a change as a CloudEvent.
-//! 4. `webhook/` and `kafka/`: the destinations of that loop.
-//! 5. `follow.rs`: reads the stream at level `stable`.
-//! 6. `lake/`: writes Delta tables.
-//! 7. `detect.rs`: raises alerts about frequent writes.
-//! 8. `import.rs`: the `import` command, which is independent of the sinks.
+//! 2. `supervise.rs`: starts the sinks, and restarts those that fail. `health/` records and serves their state, and
+//!    `backoff.rs` spaces out retries.
+//! 3. `member/`: the loop that pulls, delivers and acknowledges changes.
+//! 4. `event.rs`: represents a change as a CloudEvent.
+//! 5. `webhook/` and `kafka/`: the destinations of that loop.
+//! 6. `follow.rs`: reads the stream at level `stable`.
+//! 7. `lake/`: writes Delta tables.
+//! 8. `detect.rs`: raises alerts about frequent writes.
+//! 9. `import.rs`: the `import` command, which is independent of the sinks.
 
+mod backoff;
 mod config;
 mod connect;
 mod detect;
 mod event;
 mod file;
 mod follow;
+mod health;
 mod import;
 mod kafka;
 mod lake;
 mod member;
+mod supervise;
 mod webhook;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Parser;
 use hansa_client::Client;
-use tokio::task::JoinSet;
 
 use config::{Config, SinkKind};
 use follow::Source;
 use kafka::Kafka;
+use supervise::Ending;
 
 /// The exit code when every sink was told to stop: a supervisor should not start the program again.
 const ALL_STOPPED: u8 = 3;
@@ -55,7 +61,7 @@ const ALL_STOPPED: u8 = 3;
 #[derive(Parser)]
 #[command(version)]
 enum Command {
-    /// Run the sinks in a configuration file until one fails or the process is stopped
+    /// Run the sinks in a configuration file until all of them have failed or the process is stopped
     Run {
         /// Path to the TOML file that defines the sinks
         file: PathBuf,
@@ -83,33 +89,39 @@ async fn main() -> ExitCode {
 async fn run(file: &Path) -> anyhow::Result<ExitCode> {
     let config = Config::read(file).with_context(|| file.display().to_string())?;
     let client = config.connection.client().await?;
-    let mut running = JoinSet::new();
-    for (source, work) in config.sinks {
-        let client = client.clone();
-        running.spawn(async move {
-            let outcome = serve(&client, &source, work).await;
-            outcome.with_context(|| format!("sink {}", source.name))
-        });
+    let healths: Arc<[_]> = config
+        .sinks
+        .iter()
+        .map(|it| Arc::clone(&it.0.health))
+        .collect();
+    if let Some(address) = config.metrics_listen {
+        health::listen(address, Arc::clone(&healths)).await?;
     }
-    while let Some(ended) = running.join_next().await {
-        match ended? {
-            // One receiver's wish does not end the other sinks.
-            Err(error) if error.is::<webhook::Gone>() => eprintln!("{error:#}"),
-            outcome => outcome?,
+    let sinks = Arc::new(config.sinks);
+    let start = |index: usize| {
+        let (client, sinks) = (client.clone(), Arc::clone(&sinks));
+        async move {
+            let (source, kind) = &sinks[index];
+            serve(&client, source, kind).await
         }
-    }
-    Ok(ALL_STOPPED.into())
+    };
+    Ok(match supervise::run(&healths, start).await {
+        Ending::Failed => ExitCode::FAILURE,
+        Ending::AllStopped => ALL_STOPPED.into(),
+    })
 }
 
-async fn serve(client: &Client, source: &Source, work: SinkKind) -> anyhow::Result<()> {
-    match work {
-        SinkKind::Lake(lake) => lake::run(client, source, &lake).await,
-        SinkKind::Detect(rule) => detect::run(client, source, &rule).await,
+/// Runs one sink until it fails or is stopped.
+async fn serve(client: &Client, source: &Source, kind: &SinkKind) -> anyhow::Result<()> {
+    match kind {
+        SinkKind::Lake(lake) => lake::run(client, source, lake).await,
+        SinkKind::Detect(rule) => detect::run(client, source, rule).await,
         SinkKind::Webhook(membership, webhook) => {
-            member::run(client, source, &membership, webhook).await
+            member::run(client, source, membership, Arc::clone(webhook)).await
         }
         SinkKind::Kafka(membership, topic) => {
-            member::run(client, source, &membership, Kafka::open(source, topic)?).await
+            let kafka = Arc::new(Kafka::open(client, source, topic)?);
+            member::run(client, source, membership, kafka).await
         }
     }
 }

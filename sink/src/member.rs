@@ -3,18 +3,24 @@
 //!
 //! The node is responsible for per-key order, retries and dead letters. The member stores no state, so it may be killed
 //! at any moment.
+//!
+//! A change uses up a try only if the destination rejects it. During an outage of the destination, the member releases its
+//! changes instead, and `member/gate.rs` pauses all of its workers.
 
+mod gate;
+
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use hansa_client::{Client, ConsumerSpec, Delivery, Failed, Handle};
+use hansa_client::{ChangeKind, Client, Consumer, ConsumerSpec, Delivery, Failed};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use crate::follow::{PAUSE, Source, ThrottledLog, may_pass};
-
-/// How many pulls are worked on at once, so that a slow answer does not hold up other keys.
-const PULLS: usize = 4;
+use crate::follow::{PAUSE, Source, may_pass};
+use crate::health::Dependency;
+use gate::Gate;
 
 /// How long a pull waits for a change: as long as a stream's call does.
 const WAIT: Duration = Duration::from_secs(10);
@@ -22,148 +28,282 @@ const WAIT: Duration = Duration::from_secs(10);
 /// How much longer than the timeout a node waits for the answer: for the pull's way here, and the answer's way back.
 const ANSWER_MARGIN: Duration = Duration::from_secs(5);
 
+/// The longest time between pulls during an outage. After 5 s without a pull, a node gives up its slices and forgets which
+/// changes after the saved position are done. A sink that is throttled regularly would then repeat the same changes forever.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+
+/// The number of changes that are pulled to choose a probe from.
+const PROBE_CHOICES: u32 = 32;
+
 /// The consumer, and how its changes are taken.
+#[derive(Clone)]
 pub(crate) struct Membership {
     pub(crate) spec: ConsumerSpec,
-    /// How many changes a pull brings at most.
+    /// The number of pulls that are processed at once, so that a slow response does not delay other keys.
+    pub(crate) workers: usize,
+    /// The maximum number of changes in a pull.
     pub(crate) batch: u32,
-    /// How long carrying them away may take.
+    /// The maximum number of changes of one partition key in a pull.
+    pub(crate) batch_per_key: u32,
+    /// The time within which a pull's changes must be delivered.
     pub(crate) timeout: Duration,
 }
 
-/// What became of the changes of one pull.
-#[derive(Default)]
+/// The result of delivering one change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    Delivered,
+    /// The change is done without being delivered.
+    Filtered,
+    /// The destination rejected the change, which uses up a try.
+    Failed {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+    /// The change must be delivered again, and does not use up a try.
+    Postponed,
+}
+
+/// What a delivery has shown about the destination's availability.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Contact {
+    Unknown,
+    Reached,
+    Unavailable {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+}
+
+/// The result of delivering the changes of one pull.
 pub(crate) struct DeliveryOutcome {
-    pub(crate) done: Vec<Handle>,
-    pub(crate) failed: Vec<Failed>,
-    /// How long to wait before the next pull.
-    pub(crate) rest: Duration,
-    /// Why the sink ends, once the others are answered.
+    /// One verdict for each change, in the order of the changes.
+    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) contact: Contact,
+    /// The error that ends the sink after the verdicts have been reported.
     pub(crate) end: Option<anyhow::Error>,
 }
 
 impl DeliveryOutcome {
-    pub(crate) fn fail(&mut self, handle: Handle, why: &str, after: Option<Duration>) {
-        let why = why.to_owned();
-        self.failed.push(Failed { handle, after, why });
+    /// The outcome for `count` changes before any of them is sent.
+    pub(crate) fn postponed(count: usize) -> DeliveryOutcome {
+        DeliveryOutcome {
+            verdicts: vec![Verdict::Postponed; count],
+            contact: Contact::Unknown,
+            end: None,
+        }
     }
 }
 
-/// Where changes are carried to.
-pub(crate) trait Destination: Send + Sync + 'static {
-    /// Takes no longer than the membership's timeout.
-    fn deliver(&self, deliveries: Vec<Delivery>) -> impl Future<Output = DeliveryOutcome> + Send;
+/// What a pull has shown about the consumer's position.
+#[derive(Clone, Copy)]
+pub(crate) struct Position {
+    /// See [`Consumer::generation`].
+    pub(crate) generation: Option<u64>,
+    /// Whether the pull contained existing rows from the initial scan.
+    pub(crate) has_rows: bool,
 }
 
-/// Makes the consumer if it is missing, and serves it until an error that does not pass.
+/// A system that receives changes.
+pub(crate) trait Destination: Send + Sync + 'static {
+    /// Delivers the changes of each partition key in the given order. Takes no longer than the membership's timeout.
+    fn deliver(
+        &self,
+        deliveries: &[Delivery],
+        position: Position,
+    ) -> impl Future<Output = DeliveryOutcome> + Send;
+
+    /// Whether changes from this position may be delivered without a call to `prepare`.
+    fn is_prepared(&self, _position: Position) -> bool {
+        true
+    }
+
+    /// Prepares the destination for changes from this position. There is no time limit, because the worker holds no changes.
+    fn prepare(&self, _position: Position) -> impl Future<Output = anyhow::Result<()>> + Send {
+        std::future::ready(Ok(()))
+    }
+}
+
+/// Creates the consumer if it is missing, and delivers its changes until a permanent error occurs.
 pub(crate) async fn run(
     client: &Client,
     source: &Source,
     membership: &Membership,
-    destination: impl Destination,
+    destination: Arc<impl Destination>,
 ) -> anyhow::Result<()> {
-    let log = ThrottledLog::new(&source.name);
-    create(client, &source.name, &membership.spec, &log).await?;
-    eprintln!(
-        "sink {}: reading changes from {}",
-        source.name, source.keyspace
-    );
+    let create = || client.create_consumer(&source.name, &membership.spec);
+    let health = &source.health;
+    match health.wait_out(Dependency::Cluster, may_pass, create).await {
+        Err(error) if error.reason() == "CONSUMER_EXISTS" => bail!(
+            "a consumer with this name already exists with different settings: rename the sink, \
+             or delete the consumer and its position with `hansa consumer delete`"
+        ),
+        outcome => outcome.context("cannot create the sink's consumer")?,
+    }
+    health.log(&format!("reading changes from {}", source.keyspace));
     let member = Arc::new(Member {
         client: client.clone(),
         source: source.clone(),
-        batch: membership.batch,
-        answer_within: membership.timeout + ANSWER_MARGIN,
+        membership: membership.clone(),
         destination,
-        cluster_log: log,
-        destination_log: ThrottledLog::new(&source.name),
+        gate: Gate::default(),
     });
-    let mut pulls = JoinSet::new();
-    for _ in 0..PULLS {
-        pulls.spawn(Arc::clone(&member).serve());
+    let mut workers = JoinSet::new();
+    for number in 0..membership.workers {
+        workers.spawn(Arc::clone(&member).work(number == 0));
     }
-    pulls
-        .join_next()
-        .await
-        .context("internal error: no pull task is running")??
+    let ended = workers.join_next().await;
+    ended.context("internal error: no worker is running")??
 }
 
-async fn create(
-    client: &Client,
-    name: &str,
-    spec: &ConsumerSpec,
-    log: &ThrottledLog,
-) -> anyhow::Result<()> {
-    loop {
-        match client.create_consumer(name, spec).await {
-            Err(error) if may_pass(&error) => {
-                log.warn(&format!("retrying after an error: {error}"));
-                tokio::time::sleep(PAUSE).await;
-            }
-            Err(error) if error.reason() == "CONSUMER_EXISTS" => bail!(
-                "a consumer with this name already exists with different settings: rename the \
-                 sink, or delete the consumer and its position with `hansa consumer delete`"
-            ),
-            outcome => return outcome.context("cannot create the sink's consumer"),
-        }
-    }
-}
-
-struct Member<C> {
+struct Member<D> {
     client: Client,
     source: Source,
-    batch: u32,
-    answer_within: Duration,
-    destination: C,
-    /// A log for each side, so that the troubles of one do not hide those of the other.
-    cluster_log: ThrottledLog,
-    destination_log: ThrottledLog,
+    membership: Membership,
+    destination: Arc<D>,
+    gate: Gate,
 }
 
-impl<C: Destination> Member<C> {
-    async fn serve(self: Arc<Self>) -> anyhow::Result<()> {
-        let consumer = self
+impl<D: Destination> Member<D> {
+    /// Runs one worker. During an outage, only the worker that sends the probes keeps pulling.
+    async fn work(self: Arc<Self>, sends_probes: bool) -> anyhow::Result<()> {
+        let mut consumer = self
             .client
-            .consumer(&self.source.keyspace, &self.source.name);
-        let mut consumer = consumer.answer_within(self.answer_within);
+            .consumer(&self.source.keyspace, &self.source.name)
+            .answer_within(self.membership.timeout + ANSWER_MARGIN)
+            .max_per_key(self.membership.batch_per_key);
+        // The first pull returns at once, so that the destination is prepared even if there are no changes.
+        let mut wait = Duration::ZERO;
         loop {
-            let deliveries = match consumer.pull(self.batch, WAIT).await {
-                Ok(deliveries) if deliveries.is_empty() => continue,
+            match self.gate.pause() {
+                Some(pause) if sends_probes => sleep(pause.min(KEEP_ALIVE)).await,
+                Some(_) => self.gate.opened().await,
+                None => {}
+            }
+            let max = match self.gate.pause() {
+                None => self.membership.batch,
+                Some(Duration::ZERO) if sends_probes => PROBE_CHOICES,
+                Some(_) => 1,
+            };
+            let mut deliveries = match consumer.pull(max, wait).await {
                 Ok(deliveries) => deliveries,
                 Err(error) => {
-                    self.bear(error).await?;
+                    self.pause_after(error).await?;
                     continue;
                 }
             };
-            let outcome = self.destination.deliver(deliveries).await;
-            if let (Some(first), None) = (outcome.failed.first(), &outcome.end) {
-                let (count, why) = (outcome.failed.len(), &first.why);
-                self.destination_log
-                    .warn(&format!("delivery failed for {count} change(s): {why}"));
+            wait = WAIT;
+            self.source.health.reached(Dependency::Cluster);
+            // A row that is not current is a redelivered dead letter.
+            let is_row =
+                |it: &Delivery| matches!(it.change.kind, ChangeKind::Row) && it.change.current;
+            let position = Position {
+                generation: consumer.generation(),
+                has_rows: deliveries.iter().any(is_row),
+            };
+            if !self.destination.is_prepared(position) {
+                self.release(&consumer, deliveries).await?;
+                self.destination.prepare(position).await?;
+                continue;
             }
-            match consumer.ack(outcome.done, outcome.failed).await {
-                Ok(lost) if lost.is_empty() => {}
-                Ok(_) => self.cluster_log.warn(
-                    "an acknowledgment arrived too late: its changes will be delivered again",
-                ),
-                Err(error) => self.bear(error).await?,
-            }
-            if let Some(end) = outcome.end {
-                return Err(end);
-            }
-            if !outcome.rest.is_zero() {
-                tokio::time::sleep(outcome.rest).await;
+            match self.gate.pause() {
+                _ if deliveries.is_empty() => {}
+                None => self.deliver(&consumer, deliveries, position, false).await?,
+                Some(Duration::ZERO) if sends_probes => {
+                    let probe = deliveries.remove(choose_probe(&deliveries));
+                    self.release(&consumer, deliveries).await?;
+                    self.deliver(&consumer, vec![probe], position, true).await?;
+                }
+                Some(_) => self.release(&consumer, deliveries).await?,
             }
         }
     }
 
-    /// Pauses after an error that may pass. Nothing has to be repeated: what was not answered comes again.
-    async fn bear(&self, error: hansa_client::Error) -> anyhow::Result<()> {
+    /// Delivers the changes, and reports their verdicts to the node.
+    async fn deliver(
+        &self,
+        consumer: &Consumer,
+        deliveries: Vec<Delivery>,
+        position: Position,
+        is_probe: bool,
+    ) -> anyhow::Result<()> {
+        let health = &self.source.health;
+        let outcome = self.destination.deliver(&deliveries, position).await;
+        // The gate must close before the release, or another worker would send the same changes at once.
+        self.gate.record(&outcome.contact, is_probe);
+        if outcome.end.is_some() {
+            self.gate.close();
+        }
+        match &outcome.contact {
+            Contact::Unavailable { why, .. } => {
+                let why = format!("waiting for the destination: {why}");
+                health.waiting(Dependency::Destination, &why);
+            }
+            Contact::Reached if self.gate.pause().is_none() => {
+                health.reached(Dependency::Destination);
+            }
+            Contact::Reached | Contact::Unknown => {}
+        }
+        let delivered = outcome
+            .verdicts
+            .iter()
+            .filter(|it| **it == Verdict::Delivered);
+        health.delivered(delivered.count());
+        let (mut done, mut failed, mut postponed) = (Vec::new(), Vec::new(), Vec::new());
+        for (delivery, verdict) in deliveries.into_iter().zip(outcome.verdicts) {
+            match verdict {
+                Verdict::Delivered | Verdict::Filtered => done.push(delivery.handle),
+                Verdict::Failed { why, retry_after } => failed.push(Failed {
+                    handle: delivery.handle,
+                    after: retry_after,
+                    why,
+                }),
+                Verdict::Postponed => postponed.push(delivery),
+            }
+        }
+        if let Some(Failed { why, .. }) = failed.first() {
+            health.failed(failed.len());
+            health.warn(&format!(
+                "delivery failed for {} change(s): {why}",
+                failed.len()
+            ));
+        }
+        match consumer.ack(done, failed).await {
+            Ok(lost) if lost.is_empty() => {}
+            Ok(_) => health
+                .warn("an acknowledgment arrived too late: its changes will be delivered again"),
+            Err(error) => self.pause_after(error).await?,
+        }
+        self.release(consumer, postponed).await?;
+        outcome.end.map_or(Ok(()), Err)
+    }
+
+    async fn release(&self, consumer: &Consumer, deliveries: Vec<Delivery>) -> anyhow::Result<()> {
+        let handles = deliveries.into_iter().map(|it| it.handle).collect();
+        match consumer.release(handles).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.pause_after(error).await,
+        }
+    }
+
+    /// Pauses after a temporary error of the cluster. The call need not be repeated, because the node redelivers all changes
+    /// that are not acknowledged.
+    async fn pause_after(&self, error: hansa_client::Error) -> anyhow::Result<()> {
         if !may_pass(&error) {
             return Err(error.into());
         }
-        self.cluster_log
-            .warn(&format!("retrying after an error: {error}"));
-        tokio::time::sleep(PAUSE).await;
+        let why = format!("retrying after an error: {error}");
+        self.source.health.waiting(Dependency::Cluster, &why);
+        sleep(PAUSE).await;
         Ok(())
     }
+}
+
+/// Returns the index of the oldest change of a random key. The choice is random because one change may itself cause the outage,
+/// for example by crashing the receiver.
+fn choose_probe(deliveries: &[Delivery]) -> usize {
+    let mut keys = HashSet::new();
+    let is_oldest = |index: &usize| keys.insert(&deliveries[*index].change.key.partition[..]);
+    let oldest: Vec<usize> = (0..deliveries.len()).filter(is_oldest).collect();
+    fastrand::choice(oldest).unwrap_or(0)
 }

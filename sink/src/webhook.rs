@@ -1,8 +1,8 @@
-//! The webhook sink: delivers batches of changes as signed HTTP requests.
+//! The webhook sink: delivers changes as signed HTTP requests.
 //!
-//! The body uses the "JSON Batch Format" of CloudEvents 1.0 ("JSON Event Format", sections 3.1 and 4). Signatures and
-//! response codes follow the Standard Webhooks specification. `member.rs` pulls the changes and reports the outcomes.
-//! The cluster redelivers failed changes, so a receiver must tolerate duplicates.
+//! Requests use the batched or structured content mode of CloudEvents 1.0 ("HTTP Protocol Binding", sections 3.2 and 3.3),
+//! with the "JSON Event Format". Signatures and response codes follow the Standard Webhooks specification. `member.rs` pulls
+//! the changes and reports the outcomes. The cluster redelivers failed changes, so a receiver must tolerate duplicates.
 //!
 //! Reading order:
 //!
@@ -10,33 +10,41 @@
 //! 2. `filter.rs`: selects the changes to send.
 //! 3. `sign.rs`: signs a request.
 //! 4. `answer.rs`: interprets the response.
+//! 5. `identity.rs`: chooses the ID by which a receiver can drop a repeated request.
+//! 6. `suspects.rs`: distinguishes an outage from an event that crashes the receiver.
 
 mod answer;
 mod filter;
+mod identity;
 mod sign;
+mod suspects;
 
-use std::collections::BTreeMap;
+use std::cmp::max_by_key;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hansa_client::{Change, Delivery, Handle, Value};
+use futures::future::join_all;
+use hansa_client::{Change, Delivery, Value};
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{StatusCode, Url, redirect};
-use serde::Serialize;
+use reqwest::{Url, redirect};
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use crate::event::{self, Payload};
-use crate::follow::milliseconds;
-use crate::member::{DeliveryOutcome, Destination};
+use crate::follow::{Source, milliseconds};
+use crate::member::{Contact, DeliveryOutcome, Destination, Position, Verdict};
 use answer::WebhookResponse;
 pub(crate) use filter::Filter;
+use identity::RequestIds;
 pub(crate) use sign::Secrets;
+use suspects::Suspects;
 
 /// Over how many requests the changes of a pull that have failed before are spread. So a change at which the receiver refuses whole
 /// batches is alone after a few tries, and takes no others along into the dead letters.
@@ -57,16 +65,26 @@ impl fmt::Display for Gone {
 
 impl std::error::Error for Gone {}
 
-pub(crate) struct Webhook {
-    filter: Filter,
-    receiver: Arc<WebhookEndpoint>,
+/// The CloudEvents content mode of the requests.
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Default)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Mode {
+    /// The body is an array of events.
+    #[default]
+    Batched,
+    /// The body is one event.
+    Structured,
 }
 
-struct WebhookEndpoint {
-    keyspace: String,
+pub(crate) struct Webhook {
+    source: Source,
+    mode: Mode,
+    filter: Filter,
     url: Url,
     secrets: Secrets,
     http: reqwest::Client,
+    request_ids: RequestIds,
+    suspects: Mutex<Suspects>,
 }
 
 /// An event of a batch.
@@ -82,8 +100,9 @@ struct Event {
 impl Webhook {
     /// Its errors do not repeat the address, which may hold a password.
     pub(crate) fn new(
-        keyspace: &str,
+        source: &Source,
         address: &str,
+        mode: Mode,
         secrets: Secrets,
         filter: Filter,
         timeout: Duration,
@@ -102,91 +121,170 @@ impl Webhook {
             "cannot create an HTTPS client: install the system's CA certificates, or set \
              SSL_CERT_FILE to a CA bundle",
         )?;
-        let receiver = Arc::new(WebhookEndpoint {
-            keyspace: keyspace.to_owned(),
+        Ok(Webhook {
+            source: source.clone(),
+            mode,
+            filter,
             url,
             secrets,
             http,
-        });
-        Ok(Webhook { filter, receiver })
+            request_ids: RequestIds::new(source, mode),
+            suspects: Mutex::default(),
+        })
     }
 }
 
 impl Destination for Webhook {
-    async fn deliver(&self, deliveries: Vec<Delivery>) -> DeliveryOutcome {
-        let mut outcome = DeliveryOutcome::default();
-        let mut batches: [Vec<Delivery>; 1 + RETRY_REQUESTS] = Default::default();
+    async fn deliver(&self, deliveries: &[Delivery], _: Position) -> DeliveryOutcome {
+        let mut outcome = DeliveryOutcome::postponed(deliveries.len());
+        // A retried change is the only change of its key in the pull, so concurrent requests never share a key.
+        let mut batches: [Vec<usize>; 1 + RETRY_REQUESTS] = Default::default();
         let mut retries = 0;
-        for delivery in deliveries {
+        for (index, delivery) in deliveries.iter().enumerate() {
             let value = match &delivery.change.value {
                 Some(Value::Bytes(bytes)) => Some(&bytes[..]),
                 _ => None,
             };
             if !self.filter.passes(value) {
-                outcome.done.push(delivery.handle);
+                outcome.verdicts[index] = Verdict::Filtered;
             } else if delivery.attempt <= 1 {
-                batches[0].push(delivery);
+                batches[0].push(index);
             } else {
-                batches[1 + retries % RETRY_REQUESTS].push(delivery);
+                batches[1 + retries % RETRY_REQUESTS].push(index);
                 retries += 1;
             }
         }
-        let batches = batches.into_iter().filter(|it| !it.is_empty());
-        let requests = batches.map(|it| Arc::clone(&self.receiver).post(it));
-        let requests: tokio::task::JoinSet<_> = requests.collect();
-        for (sent, answer) in requests.join_all().await {
-            note(&mut outcome, sent, &answer);
+        let mut requests = Vec::new();
+        for batch in &batches {
+            requests.push(self.post(batch.iter().map(|it| &deliveries[*it].change).collect()));
+        }
+        let parts = join_all(requests).await;
+        for (batch, part) in batches.iter().zip(parts) {
+            for (index, verdict) in batch.iter().zip(part.verdicts) {
+                outcome.verdicts[*index] = verdict;
+            }
+            outcome.contact = max_by_key(outcome.contact, part.contact, severity);
+            outcome.end = outcome.end.or(part.end);
         }
         outcome
     }
 }
 
-fn note(outcome: &mut DeliveryOutcome, sent: Vec<(Handle, Uuid)>, answer: &WebhookResponse) {
-    for (handle, id) in sent {
-        match &answer.failed {
-            Ok(ids) if !ids.contains(&id) => outcome.done.push(handle),
-            Ok(_) => outcome.fail(
-                handle,
-                "the webhook listed the event in `failed`",
-                answer.after,
-            ),
-            Err(why) => outcome.fail(handle, why, answer.after),
-        }
-    }
-    match (answer.status, answer.after) {
-        (Some(StatusCode::GONE), _) => outcome.end = Some(Gone.into()),
-        // This status is about the sender, not about these changes: others would only use up their tries.
-        (Some(StatusCode::TOO_MANY_REQUESTS), Some(after)) => {
-            outcome.rest = outcome.rest.max(after);
-        }
-        _ => {}
+/// Orders the results of concurrent requests. An outage outranks a success, and a longer delay outranks a shorter delay.
+fn severity(contact: &Contact) -> (u8, Option<Duration>) {
+    match contact {
+        Contact::Unknown => (0, None),
+        Contact::Reached => (1, None),
+        Contact::Unavailable { retry_after, .. } => (2, *retry_after),
     }
 }
 
-impl WebhookEndpoint {
-    async fn post(self: Arc<Self>, batch: Vec<Delivery>) -> (Vec<(Handle, Uuid)>, WebhookResponse) {
-        let ids: Vec<Uuid> = batch.iter().map(|it| event::id(&it.change)).collect();
-        let events = batch.iter().map(|it| self.event(&it.change));
-        let events = events.collect::<serde_json::Result<Vec<Event>>>();
-        let answer = match events.and_then(|it| serde_json::to_vec(&it)) {
+impl Webhook {
+    fn suspects(&self) -> MutexGuard<'_, Suspects> {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends the changes in one request, unless there are none.
+    async fn post(&self, changes: Vec<&Change>) -> DeliveryOutcome {
+        let mut outcome = DeliveryOutcome::postponed(changes.len());
+        if changes.is_empty() {
+            return outcome;
+        }
+        let ids: Vec<Uuid> = changes.iter().copied().map(event::id).collect();
+        let started = self.suspects().begin_request();
+        let response = match self.body(&changes) {
             Ok(body) => WebhookResponse::read(self.request(&ids, body).send().await, &ids).await,
-            Err(error) => {
-                WebhookResponse::none(format!("cannot build the webhook request: {error}"))
-            }
+            Err(error) => WebhookResponse::Rejected {
+                why: format!("cannot build the webhook request: {error}"),
+                retry_after: None,
+            },
         };
-        let handles = batch.into_iter().map(|it| it.handle);
-        (handles.zip(ids).collect(), answer)
+        self.request_ids.record(&response);
+        match response {
+            WebhookResponse::Accepted {
+                failed,
+                retry_after,
+            } => {
+                self.suspects().record_accepted(started, &ids);
+                outcome.contact = Contact::Reached;
+                let is_listed = ids.iter().map(|it| failed.contains(it));
+                outcome.verdicts = self.verdicts(changes.into_iter().zip(is_listed), retry_after);
+            }
+            WebhookResponse::Unreadable { why, retry_after }
+            | WebhookResponse::Rejected { why, retry_after } => {
+                outcome.contact = Contact::Reached;
+                outcome.verdicts.fill(Verdict::Failed { why, retry_after });
+            }
+            WebhookResponse::Unavailable { why, retry_after } => {
+                outcome.contact = Contact::Unavailable { why, retry_after };
+            }
+            WebhookResponse::Lost { why, retry_after } => {
+                for (id, verdict) in ids.iter().zip(&mut outcome.verdicts) {
+                    if self.suspects().record_lost(*id) {
+                        let why = format!("{why}, although it accepts other events");
+                        *verdict = Verdict::Failed { why, retry_after };
+                    }
+                }
+                if outcome.verdicts.contains(&Verdict::Postponed) {
+                    outcome.contact = Contact::Unavailable { why, retry_after };
+                }
+            }
+            WebhookResponse::Gone => outcome.end = Some(Gone.into()),
+        }
+        outcome
+    }
+
+    /// Returns the verdicts for an accepted request, given each change and whether the response lists it as failed.
+    fn verdicts<'a>(
+        &self,
+        changes: impl Iterator<Item = (&'a Change, bool)>,
+        retry_after: Option<Duration>,
+    ) -> Vec<Verdict> {
+        let (mut failed_keys, mut verdicts) = (HashSet::new(), Vec::new());
+        for (change, is_listed) in changes {
+            let key = &change.key.partition[..];
+            verdicts.push(if failed_keys.contains(key) {
+                if !is_listed {
+                    self.source.health.warn(
+                        "the webhook failed an event but accepted a later event of the same \
+                         subject, so it processes them out of order: fail the later events too, \
+                         or set `batch_per_key = 1`",
+                    );
+                }
+                Verdict::Postponed
+            } else if is_listed {
+                failed_keys.insert(key);
+                let why = "the webhook listed the event in `failed`".to_owned();
+                Verdict::Failed { why, retry_after }
+            } else {
+                Verdict::Delivered
+            });
+        }
+        verdicts
+    }
+
+    fn body(&self, changes: &[&Change]) -> serde_json::Result<Vec<u8>> {
+        let events = changes.iter().map(|it| self.event(it));
+        let events = events.collect::<serde_json::Result<Vec<Event>>>()?;
+        match (self.mode, &events[..]) {
+            (Mode::Batched, _) => serde_json::to_vec(&events),
+            (Mode::Structured, [event]) => serde_json::to_vec(event),
+            (Mode::Structured, _) => Err(serde::ser::Error::custom(
+                "internal error: a structured request must contain exactly one event",
+            )),
+        }
     }
 
     fn request(&self, ids: &[Uuid], body: Vec<u8>) -> reqwest::RequestBuilder {
-        // Receivers drop a request whose id they know: only the same events may have the same one.
-        let parts = ids.iter().map(|it| &it.as_bytes()[..]);
-        let id = event::hash(parts.chain([self.keyspace.as_bytes()]));
-        let id = format!("msg_{}", id.simple());
+        let id = self.request_ids.of(ids);
         let seconds = milliseconds(SystemTime::now()) / 1000;
+        let media_type = match self.mode {
+            Mode::Batched => "application/cloudevents-batch+json",
+            Mode::Structured => "application/cloudevents+json; charset=utf-8",
+        };
         self.http
             .post(self.url.clone())
-            .header(CONTENT_TYPE, "application/cloudevents-batch+json")
+            .header(CONTENT_TYPE, media_type)
             .header("webhook-signature", self.secrets.sign(&id, seconds, &body))
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds)
@@ -194,7 +292,7 @@ impl WebhookEndpoint {
     }
 
     fn event(&self, change: &Change) -> serde_json::Result<Event> {
-        let mut members = BTreeMap::from_iter(event::attributes(&self.keyspace, change));
+        let mut members = BTreeMap::from_iter(event::attributes(&self.source.keyspace, change));
         let mut json = None;
         if let Some(data) = Payload::of(change) {
             members.insert("datacontenttype", data.media_type().into());

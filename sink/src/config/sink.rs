@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -12,10 +13,11 @@ use serde::Deserialize;
 
 use crate::detect::AlertRule;
 use crate::follow::Source;
+use crate::health::Health;
 use crate::kafka::Topic;
 use crate::lake::{Lake, TableLocation};
 use crate::member::Membership;
-use crate::webhook::{Filter, Secrets, Webhook};
+use crate::webhook::{Filter, Mode, Secrets, Webhook};
 
 /// How often a lake commits unless told: files of some size, and still fresh enough for reports.
 const EVERY: Duration = Duration::from_secs(300);
@@ -36,9 +38,16 @@ const BATCH: u32 = 20;
 /// How many changes a node hands out at once.
 const BATCH_MAX: u32 = 1000;
 
+/// The number of batches that a webhook or Kafka sink delivers at once.
+const WORKERS: usize = 4;
+
+/// The number of requests that a webhook sink sends at once in structured mode, where each request has only one event.
+const STRUCTURED_WORKERS: usize = 16;
+
 /// The settings of every sink that is a member of a consumer.
 const OF_MEMBERS: &[&str] = &[
     "batch",
+    "batch_per_key",
     "timeout",
     "dead_letters",
     "tries",
@@ -50,7 +59,7 @@ const OF_MEMBERS: &[&str] = &[
 pub(crate) enum SinkKind {
     Lake(Lake),
     Detect(AlertRule),
-    Webhook(Membership, Webhook),
+    Webhook(Membership, Arc<Webhook>),
     Kafka(Membership, Topic),
 }
 
@@ -64,11 +73,14 @@ pub(super) struct Sink {
     count: Option<Count>,
     alerts: Option<String>,
     secret_file: Option<PathBuf>,
+    mode: Option<Mode>,
     batch: Option<u32>,
+    batch_per_key: Option<u32>,
     timeout: Option<String>,
     dead_letters: Option<String>,
     tries: Option<u32>,
     kafka: Option<toml::Table>,
+    prune: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -104,10 +116,11 @@ impl Sink {
             name: self.name.clone(),
             keyspace: self.from.keyspace.clone(),
             key_prefix: self.from.key_prefix.clone(),
+            health: Health::new(&self.name),
         }
     }
 
-    pub(super) fn work(&self) -> anyhow::Result<SinkKind> {
+    pub(super) fn work(&self, source: &Source) -> anyhow::Result<SinkKind> {
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
         ensure!(
             !self.name.is_empty() && self.name.chars().all(is_plain),
@@ -121,7 +134,7 @@ impl Sink {
             ),
         };
         match to.split_once("://") {
-            Some(("http" | "https", _)) => self.webhook(to),
+            Some(("http" | "https", _)) => self.webhook(source, to),
             Some(("kafka", address)) => self.kafka(address),
             Some(("file" | "s3", _)) => self.lake(to),
             _ => bail!("`to` must start with https://, http://, kafka://, file:// or s3://"),
@@ -133,11 +146,14 @@ impl Sink {
         for (setting, is_given) in [
             ("every", self.every.is_some()),
             ("secret_file", self.secret_file.is_some()),
+            ("mode", self.mode.is_some()),
             ("batch", self.batch.is_some()),
+            ("batch_per_key", self.batch_per_key.is_some()),
             ("timeout", self.timeout.is_some()),
             ("dead_letters", self.dead_letters.is_some()),
             ("tries", self.tries.is_some()),
             ("kafka", self.kafka.is_some()),
+            ("prune", self.prune.is_some()),
             ("match", self.from.fields.is_some()),
             ("start", self.from.start.is_some()),
             ("slices", self.from.slices.is_some()),
@@ -183,24 +199,42 @@ impl Sink {
         }))
     }
 
-    fn webhook(&self, to: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("a webhook", &[OF_MEMBERS, &["secret_file", "match"]])?;
-        let membership = self.membership(Beginning::Now, BATCH)?;
+    fn webhook(&self, source: &Source, to: &str) -> anyhow::Result<SinkKind> {
+        self.takes_only(
+            "a webhook",
+            &[OF_MEMBERS, &["secret_file", "match", "mode"]],
+        )?;
+        let mut membership = self.membership(Beginning::Now, BATCH)?;
+        let mode = self.mode.unwrap_or_default();
+        if mode == Mode::Structured {
+            ensure!(
+                self.batch.is_none() && self.batch_per_key.is_none(),
+                "`batch` and `batch_per_key` do not apply to structured mode, which sends one \
+                 event per request: remove them"
+            );
+            (membership.batch, membership.batch_per_key) = (1, 1);
+            membership.workers = STRUCTURED_WORKERS;
+        }
         let filter = Filter::new(self.from.fields.as_ref().unwrap_or(&BTreeMap::new()))?;
         let file = self.secret_file.as_ref();
         let secrets =
             Secrets::read(file.context("webhook requests must be signed: set `secret_file`")?)?;
-        let webhook = Webhook::new(&self.from.keyspace, to, secrets, filter, membership.timeout)?;
-        Ok(SinkKind::Webhook(membership, webhook))
+        let webhook = Webhook::new(source, to, mode, secrets, filter, membership.timeout)?;
+        Ok(SinkKind::Webhook(membership, Arc::new(webhook)))
     }
 
     fn kafka(&self, address: &str) -> anyhow::Result<SinkKind> {
-        self.takes_only("Kafka", &[OF_MEMBERS, &["kafka"]])?;
+        self.takes_only("Kafka", &[OF_MEMBERS, &["kafka", "prune"]])?;
         let mut membership = self.membership(Beginning::Rows, BATCH_MAX)?;
         // A write that has lost must not be the last message of its key.
         membership.spec = membership.spec.current_only();
         let more = self.kafka.clone().unwrap_or_default();
-        let topic = Topic::new(address, &more, membership.timeout)?;
+        let topic = Topic::new(
+            address,
+            &more,
+            membership.timeout,
+            self.prune.unwrap_or(true),
+        )?;
         Ok(SinkKind::Kafka(membership, topic))
     }
 
@@ -210,6 +244,11 @@ impl Sink {
         ensure!(
             (1..=BATCH_MAX).contains(&batch),
             "`batch` is {batch}: use a number from 1 to {BATCH_MAX}"
+        );
+        let batch_per_key = self.batch_per_key.unwrap_or(batch);
+        ensure!(
+            (1..=batch).contains(&batch_per_key),
+            "`batch_per_key` is {batch_per_key}: use a number from 1 to `batch`, which is {batch}"
         );
         ensure!(
             self.tries != Some(0) && from.slices != Some(0),
@@ -239,7 +278,9 @@ impl Sink {
         let timeout = self.timeout.as_ref();
         Ok(Membership {
             spec,
+            workers: WORKERS,
             batch,
+            batch_per_key,
             timeout: timeout.map_or(Ok(TIMEOUT), |it| time("timeout", it, TIMEOUTS))?,
         })
     }

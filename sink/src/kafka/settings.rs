@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use rdkafka::ClientConfig;
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
 use rdkafka_sys::RDKafkaConfRes;
 use toml::{Table, Value};
@@ -34,16 +35,41 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("message.max.bytes", "8388608"),
 ];
 
+/// librdkafka 2.6.1, as the upper three bytes of `rd_kafka_version`. Earlier versions repeat the client's nonce in the SCRAM
+/// exchange, which Kafka 4 rejects as invalid credentials.
+const SCRAM_FIXED_IN: i32 = 0x02_06_01;
+
+/// The values of librdkafka's `log_level`, which are those of syslog.
+const LOG_LEVELS: [RDKafkaLogLevel; 8] = [
+    RDKafkaLogLevel::Emerg,
+    RDKafkaLogLevel::Alert,
+    RDKafkaLogLevel::Critical,
+    RDKafkaLogLevel::Error,
+    RDKafkaLogLevel::Warning,
+    RDKafkaLogLevel::Notice,
+    RDKafkaLogLevel::Info,
+    RDKafkaLogLevel::Debug,
+];
+
 /// A topic, and how it is reached.
+#[derive(Clone)]
 pub(crate) struct Topic {
     pub(super) name: String,
     pub(super) timeout: Duration,
-    pub(super) settings: ClientConfig,
+    /// Whether the sink removes rows from the topic whose deletes it has missed.
+    pub(super) prune: bool,
+    /// The settings that the producer and the reader share.
+    settings: ClientConfig,
 }
 
 impl Topic {
     /// `address` is what follows `kafka://`.
-    pub(crate) fn new(address: &str, more: &Table, timeout: Duration) -> anyhow::Result<Topic> {
+    pub(crate) fn new(
+        address: &str,
+        more: &Table,
+        timeout: Duration,
+        prune: bool,
+    ) -> anyhow::Result<Topic> {
         let (brokers, name) = address.split_once('/').unwrap_or((address, ""));
         ensure!(
             brokers.split(',').all(is_broker) && is_topic(name),
@@ -55,16 +81,64 @@ impl Topic {
             settings.set(*name, *value);
         }
         add(&mut settings, "", more)?;
-        settings
-            .set("bootstrap.servers", brokers)
-            .set("enable.idempotence", "true")
-            .set("acks", "all")
-            .set("message.timeout.ms", timeout.as_millis().to_string());
-        settings.create_native_config().map_err(refusal)?;
-        Ok(Topic {
+        settings.set("bootstrap.servers", brokers);
+        // The Rust bindings overwrite librdkafka's log level, by default with one that hides all warnings.
+        let level = match (settings.get("debug"), settings.get("log_level")) {
+            (Some(_), _) => Some(RDKafkaLogLevel::Debug),
+            (None, level) => {
+                level.and_then(|it| LOG_LEVELS.get(it.parse::<usize>().ok()?).copied())
+            }
+        };
+        settings.set_log_level(level.unwrap_or(RDKafkaLogLevel::Info));
+        let topic = Topic {
             name: name.to_owned(),
             timeout,
+            prune,
             settings,
+        };
+        topic
+            .producer_settings()
+            .create_native_config()
+            .map_err(refusal)?;
+        Ok(topic)
+    }
+
+    pub(super) fn producer_settings(&self) -> ClientConfig {
+        let mut settings = self.settings.clone();
+        settings
+            .set("enable.idempotence", "true")
+            .set("acks", "all")
+            .set("message.timeout.ms", self.timeout.as_millis().to_string());
+        settings
+    }
+
+    pub(super) fn reader_settings(&self) -> ClientConfig {
+        let mut settings = self.settings.clone();
+        settings
+            // librdkafka needs a group ID even if the reader never joins the group.
+            .set("group.id", "hansa-sink")
+            .set("enable.auto.commit", "false")
+            .set("enable.partition.eof", "true")
+            .set("auto.offset.reset", "earliest")
+            // The reader never waits for new messages, and a waiting fetch delays its other requests.
+            .set("fetch.wait.max.ms", "50");
+        settings
+    }
+
+    /// Returns a warning if the settings use SCRAM and this version of librdkafka cannot do so with Kafka 4. It is not an error,
+    /// because older brokers accept the same exchange.
+    pub(super) fn scram_warning(&self, version_number: i32, version: &str) -> Option<String> {
+        let starts_with = |name: &str, prefix: &str| {
+            let value = self.settings.get(name);
+            value.is_some_and(|it| it.to_ascii_lowercase().starts_with(prefix))
+        };
+        let uses_scram = starts_with("security.protocol", "sasl")
+            && (starts_with("sasl.mechanism", "scram") || starts_with("sasl.mechanisms", "scram"));
+        (uses_scram && version_number >> 8 < SCRAM_FIXED_IN).then(|| {
+            format!(
+                "librdkafka {version} cannot authenticate with SCRAM to Kafka 4.0 or later, which \
+                 reports invalid credentials: install librdkafka 2.6.1 or later"
+            )
         })
     }
 }
@@ -115,5 +189,41 @@ pub(super) fn refusal(error: KafkaError) -> anyhow::Error {
         }
         KafkaError::ClientCreation(why) => anyhow!("`kafka`: {why}"),
         other => anyhow!("`kafka`: {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topic(more: &str) -> Topic {
+        let more: Table = toml::from_str(more).unwrap();
+        Topic::new("k1:9092/orders", &more, Duration::from_secs(1), true).unwrap()
+    }
+
+    #[test]
+    fn scram_needs_a_recent_librdkafka() {
+        let scram = "security.protocol = 'SASL_SSL'\nsasl.mechanism = 'SCRAM-SHA-512'";
+        let warns = |more: &str, number: i32| topic(more).scram_warning(number, "").is_some();
+        assert!(warns(scram, 0x0200_02ff) && warns(scram, 0x0206_00ff));
+        assert!(warns(
+            &scram.replace("mechanism", "mechanisms"),
+            0x0200_02ff
+        ));
+        assert!(!warns(scram, 0x0206_01ff));
+        assert!(!warns(
+            &scram.replace("SCRAM-SHA-512", "PLAIN"),
+            0x0200_02ff
+        ));
+        assert!(!warns(&scram.replace("SASL_SSL", "SSL"), 0x0200_02ff));
+    }
+
+    #[test]
+    fn log_level_follows_the_settings() {
+        let level = |more: &str| topic(more).settings.log_level as u8;
+        assert_eq!(
+            ["", "log_level = 3", "debug = 'broker'"].map(level),
+            [6, 3, 7]
+        );
     }
 }

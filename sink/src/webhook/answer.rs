@@ -17,12 +17,35 @@ const AFTER_MIN: Duration = Duration::from_secs(1);
 /// The longest wait that a node takes.
 const AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// The answer to one request.
-pub(super) struct WebhookResponse {
-    pub(super) status: Option<StatusCode>,
-    pub(super) after: Option<Duration>,
-    /// The ids that have failed, or why all have. Nothing that the receiver wrote is in that text: it goes into logs.
-    pub(super) failed: Result<HashSet<Uuid>, String>,
+/// The result of one request. `why` goes into logs and dead letters, so it contains nothing that the receiver wrote.
+pub(super) enum WebhookResponse {
+    /// A 2xx response, and the IDs of the events that it lists as failed.
+    Accepted {
+        failed: HashSet<Uuid>,
+        retry_after: Option<Duration>,
+    },
+    /// A 2xx response whose body does not show which events have failed.
+    Unreadable {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+    /// The receiver has rejected the request.
+    Rejected {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+    /// The receiver is down or overloaded, and has not processed the request.
+    Unavailable {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+    /// The request may have reached the receiver, but the receiver's own response did not arrive.
+    Lost {
+        why: String,
+        retry_after: Option<Duration>,
+    },
+    /// The receiver wants no more requests.
+    Gone,
 }
 
 impl WebhookResponse {
@@ -32,32 +55,39 @@ impl WebhookResponse {
     ) -> WebhookResponse {
         let response = match response {
             Ok(response) => response,
-            Err(error) => return WebhookResponse::none(unanswered(error)),
+            Err(error) => {
+                let is_unsent = error.is_connect();
+                let (why, retry_after) = (unanswered(error), None);
+                return match is_unsent {
+                    true => WebhookResponse::Unavailable { why, retry_after },
+                    false => WebhookResponse::Lost { why, retry_after },
+                };
+            }
         };
-        let (status, after) = (response.status(), response.headers().get(RETRY_AFTER));
-        let after = after.and_then(|it| retry_after(it.to_str().ok()?, SystemTime::now()));
-        let failed = if status.is_success() {
-            body(response).await.and_then(|it| named(&it, sent))
-        } else if status.is_redirection() {
-            Err(format!(
-                "the webhook returned {status}; redirects are not followed: set `to` to the new \
-                 address"
-            ))
-        } else {
-            Err(format!("the webhook returned {status}"))
-        };
-        WebhookResponse {
-            status: Some(status),
-            after,
-            failed,
+        let (status, header) = (response.status(), response.headers().get(RETRY_AFTER));
+        let retry_after = header.and_then(|it| retry_after(it.to_str().ok()?, SystemTime::now()));
+        if status.is_success() {
+            return match body(response).await.and_then(|it| named(&it, sent)) {
+                Ok(failed) => WebhookResponse::Accepted {
+                    failed,
+                    retry_after,
+                },
+                Err(why) => WebhookResponse::Unreadable { why, retry_after },
+            };
         }
-    }
-
-    pub(super) fn none(why: String) -> WebhookResponse {
-        WebhookResponse {
-            status: None,
-            after: None,
-            failed: Err(why),
+        let mut why = format!("the webhook returned {status}");
+        if status.is_redirection() {
+            why += "; redirects are not followed: set `to` to the new address";
+        }
+        match status {
+            StatusCode::GONE => WebhookResponse::Gone,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                WebhookResponse::Unavailable { why, retry_after }
+            }
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
+                WebhookResponse::Lost { why, retry_after }
+            }
+            _ => WebhookResponse::Rejected { why, retry_after },
         }
     }
 }
@@ -84,15 +114,19 @@ async fn body(mut response: Response) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-/// The ids in `{"failed":[..]}`. A list that can not be understood fails all: the receiver meant to refuse something.
+/// Returns the IDs in `{"failed":[..]}`. A value such as `0` or `false` means that no event has failed. Any other value is an
+/// error, because the receiver has rejected something without saying what.
 fn named(body: &[u8], sent: &[Uuid]) -> Result<HashSet<Uuid>, String> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let body = serde_json::from_slice::<Json>(body).unwrap_or_default();
     let id = |it: &Json| it.as_str()?.parse().ok().filter(|it| sent.contains(it));
     let ids = match body.get("failed") {
-        None | Some(Json::Null) => Some(HashSet::new()),
+        None | Some(Json::Null | Json::Bool(false)) => Some(HashSet::new()),
         Some(Json::Array(ids)) => ids.iter().map(id).collect(),
-        Some(_) => None,
+        Some(Json::Number(count)) => (count.as_f64() == Some(0.0)).then(HashSet::new),
+        Some(Json::String(text)) => matches!(text.as_str(), "" | "0").then(HashSet::new),
+        Some(Json::Object(members)) => members.is_empty().then(HashSet::new),
+        Some(Json::Bool(true)) => None,
     };
     ids.ok_or_else(|| {
         "`failed` in the webhook's response is not a list of event IDs from this request".into()
@@ -139,12 +173,17 @@ mod tests {
         for body in ["", "OK", "[]", "{}", r#"{"failed":null}"#] {
             assert_eq!(failed(body), Some(HashSet::new()), "{body}");
         }
+        for nothing in ["0", "0.0", "false", "[]", "{}", r#""""#, r#""0""#] {
+            let body = format!("{{\"ok\":2,\"failed\":{nothing}}}");
+            assert_eq!(failed(&body), Some(HashSet::new()), "{body}");
+        }
         let listing = |id: Uuid| format!("\u{feff}{{\"failed\":[\"{id}\"]}}");
         assert_eq!(failed(&listing(sent[1])), Some([sent[1]].into()));
         for body in [
             &listing(Uuid::new_v4()),
             r#"{"failed":[0]}"#,
             r#"{"failed":true}"#,
+            r#"{"failed":1}"#,
         ] {
             assert_eq!(failed(body), None, "{body}");
         }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use rdkafka::message::{Headers as _, OwnedMessage};
+use rdkafka::message::{Header, Headers as _, OwnedHeaders, OwnedMessage};
 use rdkafka::mocking::MockCluster;
-use rdkafka::producer::DefaultProducerContext;
+use rdkafka::producer::{DefaultProducerContext, FutureProducer, FutureRecord};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 
@@ -49,6 +49,25 @@ impl Topic {
         let sink = recipe("toml", "kafka://")
             .replace("k1:9092,k2:9092", &self.brokers.bootstrap_servers());
         sink.replace("SASL_SSL", "PLAINTEXT") + "timeout = '1s'\n"
+    }
+
+    /// Writes a row as an earlier sink of this keyspace would have.
+    async fn write(&self, keyspace: &str, key: &str) {
+        let producer: FutureProducer = ClientConfig::new()
+            .set("bootstrap.servers", self.brokers.bootstrap_servers())
+            .set("partitioner", "murmur2_random")
+            .create()
+            .unwrap();
+        let (source, mut headers) = (format!("/keyspaces/{keyspace}"), OwnedHeaders::new());
+        for (name, value) in [("ce_source", source.as_str()), ("ce_subject", key)] {
+            headers = headers.insert(Header {
+                key: name,
+                value: Some(value),
+            });
+        }
+        let record = FutureRecord::to("orders").key(key).payload("old");
+        let sent = producer.send(record.headers(headers), Duration::ZERO);
+        sent.await.unwrap();
     }
 
     fn read(&mut self) -> &[OwnedMessage] {
@@ -128,7 +147,7 @@ async fn the_topic_ends_as_the_database_though_the_sink_is_killed_twenty_times()
 }
 
 #[tokio::test]
-async fn what_brokers_refuse_or_miss_comes_again_and_each_row_has_its_key() {
+async fn topic_converges_after_a_rejection_an_outage_and_a_rewind() {
     let (world, mut topic) = (World::start(false).await, Topic::start());
     let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
     topic
@@ -161,7 +180,12 @@ async fn what_brokers_refuse_or_miss_comes_again_and_each_row_has_its_key() {
     for element in ["tea", "rum"] {
         client.add("carts", "orders/1", element).await.unwrap();
     }
-    world.says("sink sets: delivery failed").await;
+    until("the outage", async || {
+        let said = world.said();
+        said.contains("sink sets: waiting for the destination")
+            || said.contains("sink sets: retrying after an error: cannot check the topic")
+    })
+    .await;
     (1..=2).for_each(|it| topic.brokers.broker_up(it).unwrap());
     let mut rows = BTreeMap::from([(b"orders/\xff".to_vec(), large)]);
     for rest in [r#""a""#, r#"null,null,"tea""#, r#"null,null,"rum""#] {
@@ -170,4 +194,34 @@ async fn what_brokers_refuse_or_miss_comes_again_and_each_row_has_its_key() {
     until("the missed ones", async || topic.compacted() == rows).await;
     client.remove("carts", "orders/1", "rum").await.unwrap();
     until("a deletion", async || topic.compacted().len() == 3).await;
+    assert!(!world.said().contains("delivery failed"), "no try was used");
+    world.says("librdkafka: FAIL").await;
+
+    // The deletes of the rows named `gone` were missed. The other rows do not belong to any of the sinks.
+    let mut rows = topic.compacted();
+    for (keyspace, key) in [
+        ("profiles", "orders/gone"),
+        ("carts", "orders/gone/too"),
+        ("profiles", "empty/gone"),
+        ("profiles", "other/1"),
+        ("unknown", "orders/2"),
+    ] {
+        topic.write(keyspace, key).await;
+        if !key.contains("gone") {
+            rows.insert(key.into(), b"old".to_vec());
+        }
+    }
+    world.shell("hansa consumer rewind topic --to rows; hansa consumer rewind sets --to rows");
+    let without_rows = topic.sink().replace("\"topic\"", "\"empty\"");
+    let _without_rows = world.run(&without_rows.replace("\"orders/\"", "\"empty/\""));
+    let is_tombstone = |it: &&OwnedMessage| it.payload().is_none();
+    until("the missed deletes", async || {
+        let tombstones = topic.read().iter().filter(is_tombstone);
+        let subjects = tombstones.filter_map(|it| header(it, "ce_subject"));
+        let gone: BTreeSet<String> = subjects.filter(|it| it.contains("gone")).collect();
+        gone.len() == 3 && topic.compacted() == rows
+    })
+    .await;
+    let mut tombstones = topic.read().iter().filter(is_tombstone);
+    assert!(!tombstones.any(|it| rows.contains_key(it.key().unwrap())));
 }

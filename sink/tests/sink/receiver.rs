@@ -82,10 +82,14 @@ fn read(stream: &TcpStream) -> Option<Request> {
     let headers: BTreeMap<_, _> = lines.map_while(header).collect();
     let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
     stream.read_exact(&mut body).ok()?;
+    let events = match serde_json::from_slice(&body).unwrap() {
+        Json::Array(events) => events,
+        event => vec![event],
+    };
     Some(Request {
         path,
         headers,
-        events: serde_json::from_slice(&body).unwrap(),
+        events,
         body: String::from_utf8(body).unwrap(),
         at: Instant::now(),
     })

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,17 +36,20 @@ async fn dead_letters(world: &World, sink: &str) -> Vec<String> {
 /// The steps of each order that a receiver has taken, as they came.
 type Taken = Arc<Mutex<BTreeMap<String, Vec<u64>>>>;
 
-/// Refuses each third change once, and every request with the first step of order 13.
+/// Rejects every request with the first step of order 13. Fails each third change once, with the later events of its order.
 fn choosy(taken: &Taken, request: &Request, earlier: &[Request]) -> Answer {
     let is_bad = |it: &Json| it["subject"] == "orders/13" && it["data"]["step"] == 0;
     if request.events.iter().any(is_bad) {
         return status("500 Internal Server Error");
     }
-    let mut failed = Vec::new();
+    let (mut failed, mut failed_orders) = (Vec::new(), BTreeSet::new());
     for event in &request.events {
         let number = |field: &str| event["data"][field].as_u64().unwrap();
         let mut known = earlier.iter().flat_map(|it| &it.events);
-        if (number("order") + number("step")) % 3 == 0 && !known.any(|it| it["id"] == event["id"]) {
+        let is_new = !known.any(|it| it["id"] == event["id"]);
+        let fails = is_new && (number("order") + number("step")) % 3 == 0;
+        if fails || failed_orders.contains(&number("order")) {
+            failed_orders.insert(number("order"));
             failed.push(&event["id"]);
         } else {
             let (mut taken, key) = (taken.lock().unwrap(), event["subject"].as_str().unwrap());
@@ -163,6 +168,115 @@ async fn answers_that_are_no_success_are_heeded_and_no_secret_is_said() {
     let unknown = sinks[0].replace("'profiles'", "'none'");
     assert_eq!(world.run(&unknown).code().await, Some(1));
     assert!(!world.said().contains("hush"));
+}
+
+/// Returns the response of the sink's own HTTP server.
+fn get(world: &World, path: &str) -> String {
+    let said = world.said();
+    let (_, rest) = said.split_once("metrics on http://").unwrap();
+    let mut stream = TcpStream::connect(rest.lines().next().unwrap()).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: sink\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// The receivers of the next test, one for each path.
+fn various(request: &Request, earlier: &[Request]) -> Answer {
+    let count = earlier.iter().filter(|it| it.path == request.path).count();
+    let has_poison = request.events.iter().any(|it| it["data"] == "poison");
+    match (request.path.split(['/', '?']).nth(1).unwrap(), count) {
+        ("partial", 0) => Some((
+            "200 OK",
+            json!({"failed": [request.events[0]["id"]]}).to_string(),
+        )),
+        ("counting", _) => Some(("200 OK", r#"{"ok":1,"failed":0}"#.to_owned())),
+        ("down", 0) => status("503 Service Unavailable"),
+        ("down", 1) => status("504 Gateway Timeout"),
+        ("crashing", _) if has_poison => status("502 Bad Gateway"),
+        _ => status("204 No Content"),
+    }
+}
+
+#[tokio::test]
+async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
+    let (world, receiver) = (World::start(false).await, Receiver::start(various));
+    world.shell(&recipe("sh", "whsec_"));
+    for number in 0..40 {
+        let key = ("hot/1", format!("{number:02}"));
+        world.client.put("profiles", key, "").await.unwrap();
+    }
+    let one_try = "dead_letters = 'dead'\ntries = 1";
+    let sinks = [
+        "region = 'us-east'\nmetrics_listen = '127.0.0.1:0'\n".to_owned(),
+        hook("broken", &receiver, "").replace("'profiles'", "'later'"),
+        hook("hot", &receiver, "").replace(" }", ", start = 'rows' }"),
+        hook("single", &receiver, "mode = 'structured'"),
+        hook("partial", &receiver, ""),
+        hook("counting", &receiver, ""),
+        hook("down", &receiver, one_try),
+        hook("crashing", &receiver, one_try),
+    ];
+    let _running = world.run(&sinks.concat());
+
+    // A failed sink leaves the process running, and resumes when the cause is fixed.
+    world.says("error: sink broken").await;
+    assert!(get(&world, "/healthz").starts_with("HTTP/1.1 200"));
+    until("the failure", async || {
+        get(&world, "/readyz").contains("broken failed")
+    })
+    .await;
+    world.shell("hansa topology apply --set keyspaces.later.type=register --wait 30s");
+
+    for name in ["single", "partial", "counting", "down", "crashing"] {
+        world.says(&format!("sink {name}: reading changes")).await;
+        let first = if name == "crashing" {
+            "poison"
+        } else {
+            "first"
+        };
+        world.put(&format!("{name}/1"), first).await;
+    }
+    let mut others = 1;
+    until(
+        "the dead letter of the event that crashes its receiver",
+        async || {
+            others += 1;
+            world.put(&format!("crashing/{others}"), "harmless").await;
+            let dead = dead_letters(&world, "crashing").await;
+            dead.iter()
+                .any(|it| it.contains("poison") && it.contains("502"))
+        },
+    )
+    .await;
+
+    for (name, count) in [
+        ("hot", 40),
+        ("single", 1),
+        ("partial", 1),
+        ("counting", 1),
+        ("down", 1),
+    ] {
+        let line = format!("hansa_sink_delivered_changes_total{{sink=\"{name}\"}} ");
+        let delivered = || {
+            let metrics = get(&world, "/metrics");
+            let value = metrics.lines().find_map(|it| it.strip_prefix(&line));
+            value.unwrap().parse::<u32>().unwrap()
+        };
+        until(name, async || delivered() >= count).await;
+    }
+    assert_eq!(dead_letters(&world, "down").await, [""; 0]);
+    let id =
+        |path: &str, index: usize| receiver.requests(path)[index].headers["webhook-id"].clone();
+    assert_eq!(id("/down", 0), id("/down", 2));
+    assert_ne!(id("/partial", 0), id("/partial", 1));
+    let single = &receiver.requests("/single")[0];
+    assert!(single.headers["content-type"].starts_with("application/cloudevents+json"));
+    assert!(single.body.starts_with('{') && single.events[0]["data"] == "first");
+    let hot = &receiver.requests("/hot")[0].events;
+    assert_eq!(hot.len(), 20);
+    assert!(hot.is_sorted_by_key(|it| it["sort"].to_string()));
+    world.says("sink broken: reading changes").await;
 }
 
 #[tokio::test]

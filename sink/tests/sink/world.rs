@@ -35,7 +35,7 @@ pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// The database's binary.
-fn hansa() -> PathBuf {
+pub(crate) fn hansa() -> PathBuf {
     let built = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/debug/hansa");
     env::var_os("HANSA_BIN").unwrap_or(built.into()).into()
 }
@@ -119,7 +119,7 @@ impl Drop for World {
 }
 
 /// The first of a range of free ports, below those that the system hands out.
-fn free_ports() -> u16 {
+pub(crate) fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(24_000);
     loop {
         let base = NEXT.fetch_add(PORTS, Ordering::Relaxed);

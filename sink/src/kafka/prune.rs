@@ -1,0 +1,236 @@
+//! Removes rows from the topic whose deletes the sink has missed.
+//!
+//! A consumer that is rewound to the existing rows, or created again, skips the deletes before its new position. A compacted
+//! topic would keep those rows forever. So before the sink delivers the existing rows, it *prunes* the topic:
+//!
+//! 1. It reads the topic, and collects the keys whose last message is a value of this sink's keyspace and key prefix.
+//! 2. It scans the database, and drops the keys that exist.
+//! 3. It writes a tombstone for each remaining key.
+//!
+//! No progress is stored. A sink that is killed while it prunes has not acknowledged an existing row, so it receives a row again
+//! and starts over. An empty database delivers no row, so the sink checks for that case at startup.
+//!
+//! Another sink with the same name may already be delivering. Two rules protect its messages. A message from the consumer's
+//! current generation is never pruned, because the consumer will deliver any later delete of its row. And the topic is read
+//! again before each group of tombstones.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::{MutexGuard, PoisonError};
+
+use anyhow::{Context as _, anyhow, bail};
+use hansa_client::{Change, Changes, Start};
+use rdkafka::Message as _;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::{BorrowedMessage, Headers as _};
+
+use super::Kafka;
+use super::message::{self, GENERATION_HEADER, Message};
+use super::reader::Reader;
+use crate::event;
+use crate::health::Dependency;
+use crate::member::{Contact, Position, Verdict};
+
+/// The number of tombstones that are sent at once.
+const TOMBSTONES_AT_ONCE: usize = 1000;
+
+/// The last position for which this process has prepared the topic.
+#[derive(Clone, Copy)]
+pub(super) struct Prepared {
+    generation: Option<u64>,
+    is_pruned: bool,
+}
+
+impl Prepared {
+    fn covers(self, position: Position) -> bool {
+        self.generation == position.generation && (self.is_pruned || !position.has_rows)
+    }
+}
+
+/// A temporary error of Kafka.
+#[derive(Debug)]
+struct Unavailable(String);
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cannot check the topic for deleted rows: {}", self.0)
+    }
+}
+
+impl std::error::Error for Unavailable {}
+
+fn read_error(error: KafkaError) -> anyhow::Error {
+    match error.rdkafka_error_code() {
+        Some(RDKafkaErrorCode::TopicAuthorizationFailed) => anyhow!(
+            "cannot check the topic for rows that were deleted in Hansa, because the Kafka user \
+             may not read it: grant the user Read on the topic, or set `prune = false` to leave \
+             such rows in the topic"
+        ),
+        _ => Unavailable(error.to_string()).into(),
+    }
+}
+
+/// The keys whose last message in the topic may be outdated.
+struct Candidates {
+    source: String,
+    subject_prefix: String,
+    generation: Option<String>,
+    keys: HashSet<Vec<u8>>,
+}
+
+impl Candidates {
+    fn update(&mut self, message: &BorrowedMessage<'_>) {
+        let Some(key) = message.key() else {
+            return;
+        };
+        let is_ours = header(message, "ce_source") == Some(self.source.as_str())
+            && header(message, "ce_subject").is_some_and(|it| it.starts_with(&self.subject_prefix));
+        let is_recent = self.generation.is_some()
+            && header(message, GENERATION_HEADER) == self.generation.as_deref();
+        if is_ours && !is_recent && message.payload().is_some() {
+            self.keys.insert(key.to_vec());
+        } else {
+            self.keys.remove(key);
+        }
+    }
+}
+
+fn header<'a>(message: &'a BorrowedMessage<'_>, name: &str) -> Option<&'a str> {
+    let header = message.headers()?.iter().find(|it| it.key == name)?;
+    str::from_utf8(header.value?).ok()
+}
+
+impl Kafka {
+    fn prepared(&self) -> MutexGuard<'_, Option<Prepared>> {
+        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn needs_pruning_check(&self, position: Position) -> bool {
+        self.topic.prune && !self.prepared().is_some_and(|it| it.covers(position))
+    }
+
+    /// Prunes the topic if the consumer may have skipped deletes. No worker delivers changes in the meantime.
+    pub(super) async fn prune_if_needed(&self, position: Position) -> anyhow::Result<()> {
+        let _preparing = self.preparing.lock().await;
+        if !self.needs_pruning_check(position) {
+            return Ok(());
+        }
+        let before = self.prepared().take();
+        // Waits for the deliveries in flight.
+        drop(self.producer_turn.write().await);
+        let is_rewound = before.is_some_and(|it| it.generation != position.generation);
+        let is_pruned = position.has_rows || is_rewound || self.scan_rows(|_| false).await?;
+        if is_pruned {
+            let is_temporary = |error: &anyhow::Error| error.is::<Unavailable>();
+            let prune = || self.prune(position.generation);
+            let health = &self.source.health;
+            health
+                .wait_out(Dependency::Destination, is_temporary, prune)
+                .await?;
+        }
+        *self.prepared() = Some(Prepared {
+            generation: position.generation,
+            is_pruned,
+        });
+        Ok(())
+    }
+
+    async fn prune(&self, generation: Option<u64>) -> anyhow::Result<()> {
+        let mut candidates = Candidates {
+            source: event::source(&self.source.keyspace),
+            subject_prefix: event::text(self.source.key_prefix.as_bytes()),
+            generation: generation.map(|it| it.to_string()),
+            keys: HashSet::new(),
+        };
+        let mut reader = Reader::open(&self.topic, &self.log).map_err(super::settings::refusal)?;
+        let read = reader.catch_up(|it| candidates.update(it)).await;
+        read.map_err(read_error)?;
+        let mut stale = candidates.keys;
+        if stale.is_empty() {
+            return Ok(());
+        }
+        let health = &self.source.health;
+        health.log(&format!(
+            "checking whether {} row(s) of the topic still exist",
+            stale.len()
+        ));
+        let keep = |row: &Change| {
+            stale.remove(&message::key_of(row));
+            !stale.is_empty()
+        };
+        self.scan_rows(keep).await?;
+        let mut removed = 0;
+        while !stale.is_empty() {
+            let read = reader.catch_up(|it| {
+                if let Some(key) = it.key() {
+                    stale.remove(key);
+                }
+            });
+            read.await.map_err(read_error)?;
+            let mut tombstones = Vec::new();
+            for key in stale.extract_if(|_| true).take(TOMBSTONES_AT_ONCE) {
+                tombstones.push(Message::tombstone(&self.source.keyspace, key));
+            }
+            self.write_tombstones(&tombstones).await?;
+            removed += tombstones.len();
+        }
+        health.log(&format!("removed {removed} deleted row(s) from the topic"));
+        Ok(())
+    }
+
+    async fn write_tombstones(&self, tombstones: &[Message]) -> anyhow::Result<()> {
+        let outcome = self.produce(tombstones).await;
+        if let Some(fatal) = outcome.end {
+            return Err(fatal);
+        }
+        if let Contact::Unavailable { why, .. } = outcome.contact {
+            return Err(Unavailable(why).into());
+        }
+        for verdict in outcome.verdicts {
+            match verdict {
+                Verdict::Delivered | Verdict::Filtered => {}
+                Verdict::Postponed => return Err(Unavailable(super::UNCONFIRMED.to_owned()).into()),
+                Verdict::Failed { why, .. } => bail!(
+                    "the topic rejects the tombstone of a deleted row ({why}): change the \
+                     topic's settings, or set `prune = false` to leave such rows in the topic"
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits the existing rows, without their values, for as long as `visit` returns true. Returns whether the scan was completed.
+    async fn scan_rows(
+        &self,
+        mut visit: impl FnMut(&Change) -> bool + Send,
+    ) -> anyhow::Result<bool> {
+        let health = &self.source.health;
+        let mut rows = self
+            .client
+            .changes(&self.source.keyspace)
+            .key_prefix(self.source.key_prefix.clone())
+            .keys_only()
+            .from(Start::Rows);
+        loop {
+            let page = rows.next().await;
+            match page.context("the scan of the existing rows ended unexpectedly")? {
+                Ok(page) => {
+                    health.reached(Dependency::Cluster);
+                    for change in &page.changes {
+                        if !event::is_gone(change) && !visit(change) {
+                            return Ok(false);
+                        }
+                    }
+                    if !page.more {
+                        return Ok(true);
+                    }
+                }
+                Err(error) if Changes::goes_on_after(&error) => {
+                    let why = format!("retrying after an error: {error}");
+                    health.waiting(Dependency::Cluster, &why);
+                }
+                Err(error) => return Err(error).context("cannot scan the existing rows"),
+            }
+        }
+    }
+}
