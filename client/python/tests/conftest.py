@@ -7,12 +7,23 @@ import pytest
 import hansa
 from cluster import CONFORMANCE, PATIENCE, Cluster, eventually, keyspace_tables
 from fake_node import FakeCluster
+from hansa._pipe import _CHANNEL_OPTIONS
+
+
+@pytest.fixture(scope="session", autouse=True)
+def patient_keepalive():
+    """On a busy machine, a late reply to an HTTP/2 ping would break a connection that a test depends on."""
+    options = [(name, PATIENCE * 1000 if name.endswith("timeout_ms") else it) for name, it in _CHANNEL_OPTIONS]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("hansa._pipe._CHANNEL_OPTIONS", options)
+        yield
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
-    """The conformance suite's cluster, with the demo's keyspaces for the quick start."""
-    template = (CONFORMANCE / "topology.toml").read_text() + keyspace_tables({"profiles": "register", "carts": "set"})
+    """The conformance suite's cluster, with the keyspaces of the quick start and the manual."""
+    keyspaces = {"profiles": "register", "carts": "set", "stock": "counter"}
+    template = (CONFORMANCE / "topology.toml").read_text() + keyspace_tables(keyspaces)
     with Cluster(tmp_path_factory.mktemp("cluster"), template) as running:
         yield running
 

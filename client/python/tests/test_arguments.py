@@ -23,6 +23,12 @@ import hansa
         lambda client: client.cas("k", "a", "v"),
         lambda client: client.cas("k", "a", "v", if_absent=True, if_value=""),
         lambda client: client.scan("k", ""),
+        lambda client: client.scan("k", "a", gte="a", gt="b"),
+        lambda client: client.members("k", "a", limit=0),
+        lambda client: client.clear("k", "a", repeat=hansa.Unfinished.parse("1-1-1/strong/n")),
+        lambda client: client.lock("k", "a", lease=0.5),
+        lambda client: client.lock("k", "a", wait=-1),
+        lambda client: client.lock("k", "a").fence,
         lambda client: client.changes("k", start="yesterday"),
         lambda client: client.consumer("k", "c").pull(wait=31),
     ],
@@ -69,11 +75,12 @@ def test_malformed_id_of_an_unfinished_write_is_rejected(text):
         hansa.Unfinished.parse(text)
 
 
-@pytest.mark.parametrize("name", ["Client", "Session", "Consumer", "Changes", "Items"])
+@pytest.mark.parametrize("name", ["Client", "Session", "Consumer", "Changes", "Items", "Lock"])
 def test_blocking_and_asyncio_classes_have_the_same_methods(name):
     def methods(cls):
         names = {it for it in dir(cls) if not it.startswith("_")} - {"connect"}
-        return {it: list(inspect.signature(getattr(cls, it)).parameters.values())[1:] for it in names}
+        functions = {it: getattr(getattr(cls, it), "fget", getattr(cls, it)) for it in names}
+        return {name: list(inspect.signature(it).parameters.values())[1:] for name, it in functions.items()}
 
     assert methods(getattr(hansa, name)) == methods(getattr(hansa, f"Async{name}"))
     assert inspect.signature(hansa.Client) == inspect.signature(hansa.AsyncClient)

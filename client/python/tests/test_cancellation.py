@@ -203,7 +203,8 @@ def test_garbage_collection_closes_a_client(fakes):
 
 
 @pytest.mark.parametrize("retry", [False, True])
-def test_stream_continues_after_a_temporary_error(fakes, connect, background, retry):
+def test_stream_continues_after_a_temporary_error(fakes, connect, background, monkeypatch, retry):
+    monkeypatch.setattr("hansa._changes.PAUSE", 0)
     fakes.add("eu-1")
     stream = connect().changes("k", cursor="one", retry=retry)
     page = background(next, stream)

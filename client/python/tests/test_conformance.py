@@ -18,6 +18,7 @@ CASES = {
     for case in json.loads(path.read_text())
 }
 assert CASES, "the conformance suite is missing"
+LISTINGS = {"scan": "rows", "fields": "rows", "members": "elements", "partition_keys": "keys"}
 
 
 class Runner:
@@ -82,10 +83,20 @@ class Runner:
     async def perform(self, target, operation, arguments):
         arguments = python_arguments(arguments)
         match operation:
-            case "scan" | "fields":
-                return {"rows": await self.collect(getattr(target, operation)(**arguments))}
-            case "members":
-                return {"elements": await self.collect(target.members(**arguments))}
+            case _ if operation in LISTINGS:
+                counts, items = arguments.pop("count", False), getattr(target, operation)(**arguments)
+                if counts:
+                    return {"count": await self.call(items.count)}
+                return {LISTINGS[operation]: await self.collect(items)}
+            case "lock":
+                lock = target.lock(**arguments)
+                return {"acquired": await self.call(lock.acquire), "lock": lock}
+            case "held":
+                return {"held": target["lock"].held, "fence": target["lock"].fence}
+            case "lost":
+                assert await self.call(target["lock"].wait_lost, PATIENCE)
+            case "release":
+                await self.call(target["lock"].release)
             case "get_unless":
                 return await self.call(target.get, unless_etag=arguments.pop("etag"), **arguments)
             case "turn":
@@ -182,6 +193,8 @@ def matches(pattern, actual):
             return len(patterns) == len(actual) and matches({"$contains": patterns}, actual)
         case {"$contains": patterns}:
             return all(any(matches(it, item) for item in actual) for it in patterns)
+        case {"$greater": bound}:
+            return actual is not None and actual > bound
         case dict():
             return actual is not None and all(matches(it, member(actual, name)) for name, it in pattern.items())
         case list():

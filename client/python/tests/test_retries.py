@@ -142,7 +142,8 @@ def test_slow_read_is_hedged(fakes, two_regions, background, monkeypatch):
 
 
 def test_silent_node_is_avoided_until_it_responds(fakes, connect, monkeypatch):
-    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 0.5)
+    monkeypatch.setattr("hansa._pipe.PING_AFTER", 0.05)
+    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 0.1)
     _, eu = fakes.add("us-1"), fakes.add("eu-1")
     client = connect()
     eu.answers_pings = False
@@ -212,7 +213,8 @@ def test_unreachable_cluster_has_applied_nothing():
 
 
 def test_discovery_follows_the_topology(fakes, connect, monkeypatch):
-    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 1)
+    monkeypatch.setattr("hansa._pipe.PING_AFTER", 0.05)
+    monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 0.1)
     eu, us, ap = fakes.add("eu-1"), fakes.add("us-1"), fakes.add("ap-1")
 
     def publish(epoch, *nodes, witness=None):
@@ -238,3 +240,44 @@ def test_discovery_follows_the_topology(fakes, connect, monkeypatch):
 def test_discovery_finds_all_real_nodes(cluster):
     with hansa.Client(cluster.url("us-east"), discover=True, connect_timeout=60) as client:
         assert {it.url for it in client.endpoints()} == {cluster.url(it) for it in cluster.regions}
+
+
+def test_range_that_an_older_node_ignored_is_an_error(fakes, two_regions, background):
+    call = background(list, two_regions[0].scan("k", "a", gte=""))
+    fakes.next().reply(rows=[{"key": b"a"}])
+    assert (call.exception().reason, call.exception().applied) == ("NOT_SERVED", "no")
+    call = background(list, two_regions[0].scan("k", "a", descending=False))
+    request = fakes.next()
+    assert not request.body.HasField("range")
+    request.reply()
+    assert call.result() == []
+
+
+def test_count_adds_up_all_pages(fakes, two_regions, background):
+    call = background(two_regions[0].members("k", "a").count)
+    fakes.next().reply(range_applied=True, count=3, next_page_token=b"next")
+    request = fakes.next()
+    assert request.body.page_token == b"next"
+    request.reply(range_applied=True, count=4)
+    assert call.result() == 7
+
+
+def test_clear_follows_its_pages_and_reports_a_partial_deletion(fakes, two_regions, background):
+    for caller, fails in ((two_regions[0], False), (two_regions[0].session(), True)):
+        call = background(caller.clear, "k", "a")
+        fakes.next().reply(deleted=3, next_page_token=b"next")
+        request = fakes.next()
+        assert request.body.page_token == b"next"
+        assert not request.body.options.HasField("request_id") and not request.body.HasField("sort")
+        if fails:
+            request.reject("QUORUM_UNREACHABLE")
+            assert (call.exception().reason, call.exception().applied) == ("QUORUM_UNREACHABLE", "maybe")
+        else:
+            request.reply(deleted=4)
+            assert call.result().deleted == 7
+
+
+def test_interrupted_clear_is_left_to_the_caller(fakes, two_regions, background):
+    call = background(two_regions[0].clear, "k", "a", level="strong")
+    fakes.next().break_stream()
+    assert (call.exception().applied, call.exception().attempts, call.exception().unfinished) == ("maybe", 1, None)

@@ -10,6 +10,10 @@ def blocking(client: hansa.Client) -> None:
     assert_type(client.session().increment("k", b"a", 2, timeout=1), hansa.WriteResult)
     assert_type(next(client.scan("k")), hansa.Row)
     assert_type(next(client.members("k", "a").pages()), hansa.Page[bytes])
+    assert_type(client.scan("k", "a", gte="b", descending=True).count(), int)
+    assert_type(client.clear("k", "a").deleted, int)
+    with client.lock("k", "a") as lock:
+        assert_type(lock.fence, int)
     assert_type(client.endpoints(), list[hansa.EndpointInfo])
     assert_type(client.consumer("k", "c").pull(), list[hansa.Delivery])
     with client.watch("k") as stream:

@@ -28,13 +28,16 @@ from ._errors import (
     UnavailableError,
     UnreachableError,
 )
+from ._lock import AsyncLock
 from ._operations import AsyncOperations
 from ._pages import AsyncItems, AsyncPages
-from ._sync_client import Changes, Client, Consumer, Items, Operations, Pages, Session
+from ._sync_client import Changes, Client, Consumer, Items, Lock, Operations, Pages, Session
 from ._types import (
     BatchResult,
     Change,
     ChangePage,
+    ClearOptions,
+    ClearResult,
     ConsumerSlice,
     ConsumerStatus,
     ContainsResult,
@@ -50,6 +53,7 @@ from ._types import (
     Lost,
     OverlapResult,
     Page,
+    RangeOptions,
     ReadLevel,
     ReadOptions,
     Receipt,
@@ -70,6 +74,7 @@ __all__ = [
     "AsyncClient",
     "AsyncConsumer",
     "AsyncItems",
+    "AsyncLock",
     "AsyncOperations",
     "AsyncPages",
     "AsyncSession",
@@ -79,6 +84,8 @@ __all__ = [
     "Change",
     "ChangePage",
     "Changes",
+    "ClearOptions",
+    "ClearResult",
     "Client",
     "ConflictError",
     "Consumer",
@@ -100,6 +107,7 @@ __all__ = [
     "InternalError",
     "InvalidError",
     "Items",
+    "Lock",
     "Lookup",
     "Lost",
     "Operations",
@@ -107,6 +115,7 @@ __all__ = [
     "OverloadedError",
     "Page",
     "Pages",
+    "RangeOptions",
     "ReadLevel",
     "ReadOptions",
     "Receipt",

@@ -13,6 +13,7 @@ from ._core import Core
 from ._credentials import Certs, Credentials
 from ._endpoint import SharedState
 from ._errors import invalid
+from ._lock import AsyncLock
 from ._operations import AsyncOperations, partition_key
 from ._router import Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
@@ -125,6 +126,18 @@ class AsyncClient(AsyncOperations):
     def resume(self, exported: str) -> AsyncSession:
         """Continues an exported session."""
         return AsyncSession(self._core, SessionState.parse(exported))
+
+    def lock(
+        self, keyspace: str, key: Data, *, lease: float = 10.0, owner: str = "", wait: float | None = None
+    ) -> AsyncLock:
+        """Returns a lock that is stored in a register keyspace. It is not acquired yet.
+
+        Args:
+            lease: The time in seconds after which the lock becomes free if its holder stops renewing it. At least 1.
+            owner: Text that is stored with the lock, to identify the holder to people.
+            wait: The time in seconds for which acquiring keeps trying. 0 tries once, and None has no limit.
+        """
+        return AsyncLock(self._core, keyspace, key, lease, owner, wait)
 
     def changes(
         self,

@@ -23,7 +23,7 @@ from ._retry import Effect, Failure, Target
 from ._router import HEDGE_AFTER, Router
 from ._tasks import abandon, jitter, log, wait_for_event
 from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, WriteLevel
-from ._write_health import STALLED_AFTER, WriteClass
+from ._write_health import STALLED_AFTER, WriteClass, WriteHealth
 from .generated import kv_pb2 as pb
 
 # A call fails after this many pauses, except that a write with an unknown outcome tries until its deadline.
@@ -38,6 +38,7 @@ _HEDGED = ("get", "batch_get", "scan", "members")
 # A stalled node can still return other errors. The empty reason stands for success.
 _WRITE_OUTCOMES = ("", "CONDITION_FAILED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
+_CLEAR_AGAIN = "some rows may have been deleted, so call `clear` again"
 
 
 class AttemptFailed(Exception):
@@ -93,6 +94,7 @@ class Call:
         self.deadline = time.monotonic() + self.timeout
         self.options: pb.RequestOptions = _wire.body(self.request).options
         self._name = _wire.body_name(self.request)
+        self._advice = _CLEAR_AGAIN if self.effect is Effect.CLEAR else _CHECK_THE_DATA
         self._write_class = None if self.effect is Effect.READ else WriteClass.of(self.level, self.options.ack_regions)
         self.identity, self.unknown = self.repeat, self.repeat is not None
 
@@ -128,7 +130,7 @@ class Call:
         is_outcome = self.effect is Effect.ONCE and self.level == "strong" and error.reason == "CONDITION_FAILED"
         if self.unknown and error.applied == "no" and not is_outcome:
             last = error
-            message = f"{_CHECK_THE_DATA}; the last attempt failed: {last.message} ({last.reason})"
+            message = f"{self._advice}; the last attempt failed: {last.message} ({last.reason})"
             error = IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
             error.etag, error.retry_after, error.endpoint = last.etag, last.retry_after, last.endpoint
         error.attempts = self.attempts
@@ -137,7 +139,7 @@ class Call:
 
     def timeout_error(self) -> HansaError:
         if self.unknown:
-            message = f"the timeout passed before the outcome was known: {_CHECK_THE_DATA}"
+            message = f"the timeout passed before the outcome was known: {self._advice}"
             return IndeterminateError("DEADLINE_EXCEEDED", message, "maybe")
         if self._was_sent:
             why = "before a reply arrived: increase the timeout or choose another consistency level"
@@ -259,7 +261,7 @@ class Call:
         error = _wire.error(reply.error, is_read=is_read)
         if error.applied == "maybe":
             failure = Failure.PERMANENT
-        elif is_read and error.field == "body":
+        elif error.field == "body":
             # A node finds no body in a request that is newer than itself.
             error = InvalidError("NOT_SERVED", "this node's version does not support the request: upgrade the node")
             failure = Failure.ENDPOINT
@@ -326,7 +328,9 @@ class Call:
     async def _write(self, endpoint: Endpoint) -> pb.PipeReply:
         assert self._write_class is not None
         pipe = await self._connect(endpoint)
-        health, round_trip = endpoint.writes[self._write_class], endpoint.round_trip or 0
+        # A healthy node can take seconds for a clear, so its duration says nothing about other writes.
+        health = WriteHealth() if self.effect is Effect.CLEAR else endpoint.writes[self._write_class]
+        round_trip = endpoint.round_trip or 0
         unknown_before = self.unknown
         sent_at = 0.0
         stall_timer: asyncio.TimerHandle | None = None
@@ -355,7 +359,7 @@ class Call:
             raise self._not_sent(endpoint) from None
         except Broken as why:
             self._first = self._first or FirstAttempt(endpoint, pipe.hello.node, pipe.hello.region)
-            error = IndeterminateError("CONNECTION_BROKEN", f"{why}; {_CHECK_THE_DATA}", "maybe")
+            error = IndeterminateError("CONNECTION_BROKEN", f"{why}; {self._advice}", "maybe")
             raise AttemptFailed(Failure.ENDPOINT, error) from None
         finally:
             if stall_timer:

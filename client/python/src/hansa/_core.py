@@ -139,7 +139,7 @@ class Core:
         options: pb.RequestOptions = _wire.body(request).options
         options.level, options.ack_regions = _wire.encode_level(level), ack_regions
         call = Call(self.router, request, effect, self._timeout(timeout), level, repeat)
-        if repeat or session:
+        if repeat or session or effect is Effect.CLEAR:
             return await self._run(call, session, traceparent)
         lane = self._idle_lanes.pop() if self._idle_lanes else Lane()
         call.sequence = lane.take()
@@ -186,7 +186,7 @@ class Core:
         call.waits_for_session = True
         async with session.lock:
             call.waits_for_session = False
-            if call.effect is not Effect.READ and call.repeat is None:
+            if call.effect not in (Effect.READ, Effect.CLEAR) and call.repeat is None:
                 call.sequence = session.lane.take()
             call.options.session_token, call.issued_min = session.token, session.issued
             try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
-from ._types import Unfinished
+from ._types import Lookup, Unfinished
 
 Applied = Literal["no", "maybe"]
 
@@ -22,6 +22,8 @@ class HansaError(Exception):
     """The request field or client setting that caused the error."""
     etag: bytes = b""
     """For a failed condition, the row's version. Empty if the row was never written."""
+    current: Lookup | None = None
+    """For a failed `cas`, the row as it was at or after the failure. None if the node could not read it in time."""
     retry_after: float | None = None
     """The delay in seconds that the node suggests before a retry."""
     regions: tuple[str, ...] = ()
@@ -73,7 +75,7 @@ class IndeterminateError(HansaError):
 
 
 class ConflictError(HansaError):
-    """A condition failed. `etag` is the row's current version."""
+    """A condition failed. After `cas`, `current` is the row's current state."""
 
 
 class CorruptError(HansaError):

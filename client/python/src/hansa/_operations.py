@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Unpack
+import copy
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar, Unpack, cast
 
 from . import _wire
 from ._atomic import Atomic
 from ._core import Core
-from ._errors import invalid
+from ._errors import HansaError, IndeterminateError, InvalidError, invalid
 from ._pages import AsyncItems, AsyncPages
 from ._retry import Effect
 from ._session_state import SessionState
 from ._types import (
     BatchResult,
+    ClearOptions,
+    ClearResult,
     ContainsResult,
     Data,
     Field,
     GetResult,
     OverlapResult,
     Page,
+    RangeOptions,
     ReadOptions,
     Row,
     WriteLevel,
@@ -28,6 +32,8 @@ from ._types import (
     to_bytes,
 )
 from .generated import kv_pb2 as pb
+
+T = TypeVar("T")
 
 
 def _row(keyspace: str, key: Data, sort: Data, field: Field | None) -> dict[str, Any]:
@@ -72,7 +78,8 @@ class AsyncOperations:
         reply, receipt = await self._core.read(pb.PipeRequest(get=body), self._session, **options)
         row = reply.get
         unchanged = bool(unless_etag) and row.found and row.etag == unless_etag and not row.WhichOneof("content")
-        return GetResult(found=row.found, unchanged=unchanged, receipt=receipt, **_wire.content(row))
+        fence = row.header.fence or None
+        return GetResult(found=row.found, fence=fence, unchanged=unchanged, receipt=receipt, **_wire.content(row))
 
     async def batch_get(
         self, keyspace: str, keys: Iterable[Data | tuple[Data, Data]], **options: Unpack[ReadOptions]
@@ -119,13 +126,15 @@ class AsyncOperations:
         *,
         sort_prefix: Data = b"",
         key_prefix: Data = b"",
+        keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes = b"",
-        **options: Unpack[ReadOptions],
+        **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
         """Iterates over the rows of one partition key in sort key order, or over a keyspace shard by shard.
 
-        `sort_prefix` requires `key`, and `key_prefix` excludes it. The timeout applies to each page.
+        `sort_prefix`, `descending` and the bounds on the sort key require `key`, and `key_prefix` excludes it. With
+        `keys_only`, the rows have no contents. The timeout applies to each page.
         """
         body = pb.ScanRequest(
             keyspace=keyspace,
@@ -134,7 +143,7 @@ class AsyncOperations:
             key_prefix=to_bytes(key_prefix),
             page_size=page_size,
         )
-        return self._scan(body, page_token, options)
+        return self._rows(body, keys_only, page_token, options)
 
     def fields(
         self,
@@ -142,25 +151,16 @@ class AsyncOperations:
         key: Data,
         *,
         sort: Data = b"",
+        keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes = b"",
-        **options: Unpack[ReadOptions],
+        **options: Unpack[RangeOptions],
     ) -> AsyncItems[Row]:
-        """Iterates over the fields of one map. A set field has one row for each element."""
+        """Iterates over the fields of one map. A set field has one row for each element. Bounds apply to field names."""
         body = pb.ScanRequest(
             keyspace=keyspace, key=to_bytes(key), sort_prefix=to_bytes(sort), whole_sort=True, page_size=page_size
         )
-        return self._scan(body, page_token, options)
-
-    def _scan(self, body: pb.ScanRequest, page_token: bytes, options: ReadOptions) -> AsyncItems[Row]:
-        async def fetch(token: bytes) -> Page[Row]:
-            body.page_token = token
-            reply, receipt = await self._core.read(pb.PipeRequest(scan=body), self._session, **options)
-            # Nodes of version 0.1.0 ignore the key prefix.
-            rows = tuple(_wire.row(it) for it in reply.scan.rows if it.key.startswith(body.key_prefix))
-            return Page(items=rows, next_token=reply.scan.next_page_token, receipt=receipt)
-
-        return AsyncItems(AsyncPages(fetch, page_token))
+        return self._rows(body, keys_only, page_token, options)
 
     def members(
         self,
@@ -171,17 +171,76 @@ class AsyncOperations:
         field: Field | None = None,
         page_size: int = 100,
         page_token: bytes = b"",
-        **options: Unpack[ReadOptions],
+        **options: Unpack[RangeOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the elements of a set in byte order. The timeout applies to each page."""
-        body = pb.MembersRequest(**_row(keyspace, key, sort, field), page_size=page_size)
+        request = pb.PipeRequest(members=pb.MembersRequest(**_row(keyspace, key, sort, field), page_size=page_size))
+        pages = self._pages(request, pb.RANGE_SELECT_UNSPECIFIED, options, page_token, lambda reply: reply.elements)
+        return AsyncItems(pages, lambda: self._count(request, options))
 
-        async def fetch(token: bytes) -> Page[bytes]:
-            body.page_token = token
-            reply, receipt = await self._core.read(pb.PipeRequest(members=body), self._session, **options)
-            return Page(items=tuple(reply.members.elements), next_token=reply.members.next_page_token, receipt=receipt)
+    def partition_keys(
+        self,
+        keyspace: str,
+        *,
+        key_prefix: Data = b"",
+        limit: int | None = None,
+        page_size: int = 100,
+        page_token: bytes = b"",
+        **options: Unpack[ReadOptions],
+    ) -> AsyncItems[bytes]:
+        """Iterates over the partition keys that have at least one row, shard by shard."""
+        body = pb.ScanRequest(keyspace=keyspace, key_prefix=to_bytes(key_prefix), page_size=page_size)
+        request, ranged = pb.PipeRequest(scan=body), cast(RangeOptions, {**options, "limit": limit})
 
-        return AsyncItems(AsyncPages(fetch, page_token))
+        def pages(token: bytes) -> AsyncPages[bytes]:
+            select = pb.RANGE_SELECT_PARTITION_KEYS
+            return self._pages(request, select, ranged, token, lambda reply: (it.key for it in reply.rows))
+
+        async def count() -> int:
+            # A node can count rows, but not partition keys.
+            return sum([len(page.items) async for page in pages(b"")])
+
+        return AsyncItems(pages(page_token), count)
+
+    def _rows(self, body: pb.ScanRequest, keys_only: bool, page_token: bytes, options: RangeOptions) -> AsyncItems[Row]:
+        def rows(reply: pb.ScanReply) -> Iterable[Row]:
+            # Nodes of version 0.1.0 ignore the key prefix.
+            return (_wire.row(it) for it in reply.rows if it.key.startswith(body.key_prefix))
+
+        request = pb.PipeRequest(scan=body)
+        select = pb.RANGE_SELECT_KEYS if keys_only else pb.RANGE_SELECT_UNSPECIFIED
+        pages = self._pages(request, select, options, page_token, rows)
+        return AsyncItems(pages, lambda: self._count(request, options))
+
+    async def _count(self, request: pb.PipeRequest, options: RangeOptions) -> int:
+        pages: AsyncPages[int] = self._pages(request, pb.RANGE_SELECT_COUNT, options, b"", lambda it: [it.count])
+        return sum([page.items[0] async for page in pages])
+
+    def _pages(
+        self,
+        template: pb.PipeRequest,
+        select: pb.RangeSelect,
+        options: RangeOptions,
+        page_token: bytes,
+        items: Callable[[Any], Iterable[T]],
+    ) -> AsyncPages[T]:
+        """Returns the pages of a scan or a set. `items` extracts the items from the body of a reply."""
+        wanted, read_options = _wire.split_range(options, select)
+
+        async def fetch(token: bytes) -> Page[T]:
+            request = copy.deepcopy(template)
+            _wire.body(request).page_token = token
+            if wanted is not None:
+                _wire.body(request).range.CopyFrom(wanted)
+            reply, receipt = await self._core.read(request, self._session, **read_options)
+            body = _wire.body(reply)
+            # An older node ignores the range and returns all rows.
+            if wanted is not None and not body.range_applied:
+                message = "this node does not support ranges: upgrade it, or connect to an upgraded node"
+                raise InvalidError("NOT_SERVED", message)
+            return Page(items=tuple(items(body)), next_token=body.next_page_token, receipt=receipt)
+
+        return AsyncPages(fetch, page_token)
 
     async def put(
         self,
@@ -218,6 +277,40 @@ class AsyncOperations:
         body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=context)
         return await self._write(pb.PipeRequest(delete=body), Effect.IDEMPOTENT, options)
 
+    async def clear(
+        self,
+        keyspace: str,
+        key: Data,
+        *,
+        sort: Data | None = None,
+        field: Field | None = None,
+        **options: Unpack[ClearOptions],
+    ) -> ClearResult:
+        """Deletes all rows of a partition key. With `sort`, deletes one set or map, and with `field`, one set field.
+
+        The deletion is not atomic, and concurrent additions survive. The timeout applies to each request. After an
+        error with `applied == "maybe"`, some rows may be deleted: call `clear` again.
+        """
+        if "repeat" in options:
+            raise invalid("`clear` has no request ID: call it again without `repeat`", "repeat")
+        body = pb.ClearRequest(
+            keyspace=keyspace, key=to_bytes(key), sort=_optional(sort), field=_wire.encode_field(field)
+        )
+        deleted = 0
+        while True:
+            request = pb.PipeRequest(clear=body)
+            try:
+                reply, receipt = await self._core.write(request, self._session, Effect.CLEAR, None, **options)
+            except HansaError as error:
+                if deleted == 0:
+                    raise
+                message = f"{deleted} rows were deleted before a request failed, so call `clear` again: {error.message}"
+                raise IndeterminateError(error.reason, message, "maybe") from error
+            deleted += reply.clear.deleted
+            body.page_token = reply.clear.next_page_token
+            if not body.page_token:
+                return ClearResult(deleted=deleted, receipt=receipt)
+
     async def cas(
         self,
         keyspace: str,
@@ -234,7 +327,7 @@ class AsyncOperations:
     ) -> WriteResult:
         """Compare-and-set at level strong: writes a register, or deletes it if `value` is None.
 
-        Pass exactly one condition. If it does not hold, the call raises ConflictError.
+        Pass exactly one condition. If it does not hold, the call raises ConflictError with the `current` row.
         """
         if [bool(if_absent), if_etag is not None, if_value is not None].count(True) != 1:
             raise invalid("a compare-and-set needs one condition: pass `if_absent`, `if_etag` or `if_value`")
@@ -321,4 +414,5 @@ class AsyncOperations:
     ) -> WriteResult:
         reply, receipt = await self._core.write(request, self._session, effect, default_level, **options)
         total = reply.update.total if reply.update.HasField("total") else None
-        return WriteResult(etag=_wire.body(reply).etag, total=total, receipt=receipt)
+        body = _wire.body(reply)
+        return WriteResult(etag=body.etag, total=total, fence=body.header.fence or None, receipt=receipt)

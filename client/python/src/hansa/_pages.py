@@ -35,13 +35,18 @@ class AsyncPages(Generic[T]):
 class AsyncItems(Generic[T]):
     """An iterator over the items of all pages. It can continue after an error or a cancellation."""
 
-    def __init__(self, pages: AsyncPages[T]) -> None:
+    def __init__(self, pages: AsyncPages[T], count: Callable[[], Awaitable[int]]) -> None:
         self._pages = pages
+        self._count = count
         self._items: deque[T] = deque()
 
     def pages(self) -> AsyncPages[T]:
         """Returns an iterator over the pages that have not been fetched yet, with their receipts and tokens."""
         return self._pages
+
+    async def count(self) -> int:
+        """Counts all items of the query, whatever the iterator's position is. The timeout applies to each request."""
+        return await self._count()
 
     def __aiter__(self) -> Self:
         return self

@@ -13,6 +13,8 @@ class Effect(enum.Enum):
     """A put, delete, add or remove."""
     ONCE = enum.auto()
     """An increment or a conditional write."""
+    CLEAR = enum.auto()
+    """The deletion of many rows. It has no request ID, so a second run could also delete newer rows."""
 
 
 class Target(enum.Enum):
@@ -66,6 +68,8 @@ def target_after_unknown(effect: Effect, level: str | None, is_repeat: bool) -> 
 
     At level strong, every node recognizes the duplicate by its request ID. Otherwise, only the original node does.
     """
+    if effect is Effect.CLEAR:
+        return Target.NOWHERE
     if level == "strong":
         return Target.SAME_REGION if effect is Effect.ONCE else Target.ANYWHERE
     return Target.NOWHERE if effect is Effect.ONCE and not is_repeat else Target.SAME_NODE

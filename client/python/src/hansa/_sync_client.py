@@ -12,6 +12,8 @@ from ._async_client import AsyncClient, AsyncSession
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
 from ._credentials import Certs
+from ._errors import HansaError
+from ._lock import AsyncLock
 from ._loop_thread import LoopThread
 from ._operations import AsyncOperations
 from ._pages import AsyncItems
@@ -74,12 +76,17 @@ class Items(Generic[T]):
     """An iterator over the items of all pages. It can continue after an error."""
 
     def __init__(self, thread: LoopThread, inner: AsyncItems[T]) -> None:
+        self._thread, self._inner = thread, inner
         self._pages: Pages[T] = Pages(thread, inner.pages())
         self._items: deque[T] = deque()
 
     def pages(self) -> Pages[T]:
         """Returns an iterator over the pages that have not been fetched yet, with their receipts and tokens."""
         return self._pages
+
+    def count(self) -> int:
+        """Counts all items of the query, whatever the iterator's position is. The timeout applies to each request."""
+        return self._thread.call(self._inner.count)
 
     def __iter__(self) -> Self:
         return self
@@ -114,6 +121,53 @@ class Consumer(_Iterator[list[Delivery]]):
     ack = _blocking(AsyncConsumer.ack)
 
 
+class Lock(_Wrapper):
+    __doc__ = AsyncLock.__doc__
+    _inner: AsyncLock
+
+    @property
+    def fence(self) -> int:
+        """The fencing number. It is greater than the number of every earlier holder, and renewals do not change it."""
+        return self._inner.fence
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock was acquired and has been neither released nor lost."""
+        # A forked process has a copy of the lock's state, but does not hold the lock.
+        return self._thread.is_running and self._inner.held
+
+    def acquire(self) -> bool:
+        """Acquires the lock. Returns false if it is still held by another owner after `wait`.
+
+        Temporary errors and unknown outcomes are retried until the wait is over.
+        """
+        return self._acquire_with(self._inner.acquire)
+
+    release = _blocking(AsyncLock.release)
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until the lock is no longer held. Returns false if it is still held after `timeout` seconds."""
+        return not self.held or self._thread.call(lambda: self._inner.wait_lost(timeout))
+
+    def __enter__(self) -> Self:
+        self._acquire_with(self._inner.__aenter__)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._thread.is_running:
+            self._thread.call(self._inner.__aexit__)
+
+    def _acquire_with(self, acquire: Callable[[], Awaitable[T]]) -> T:
+        try:
+            return self._thread.call(acquire)
+        except HansaError:
+            raise
+        except BaseException:
+            # An interrupt can arrive after the lock was acquired. The client would then renew it indefinitely.
+            self.__exit__()
+            raise
+
+
 class Operations(_Wrapper):
     __doc__ = AsyncOperations.__doc__
 
@@ -124,8 +178,10 @@ class Operations(_Wrapper):
     scan = _iterating(AsyncOperations.scan)
     fields = _iterating(AsyncOperations.fields)
     members = _iterating(AsyncOperations.members)
+    partition_keys = _iterating(AsyncOperations.partition_keys)
     put = _blocking(AsyncOperations.put)
     delete = _blocking(AsyncOperations.delete)
+    clear = _blocking(AsyncOperations.clear)
     cas = _blocking(AsyncOperations.cas)
     increment = _blocking(AsyncOperations.increment)
     add = _blocking(AsyncOperations.add)
@@ -198,6 +254,7 @@ class Client(Operations):
     endpoints = _blocking(_endpoints)
     session = _wrapping(AsyncClient.session, Session)
     resume = _wrapping(AsyncClient.resume, Session)
+    lock = _wrapping(AsyncClient.lock, Lock)
     changes = _wrapping(AsyncClient.changes, Changes)
     watch = _wrapping(AsyncClient.watch, Changes)
     consumer = _wrapping(AsyncClient.consumer, Consumer)

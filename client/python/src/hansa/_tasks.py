@@ -62,7 +62,7 @@ async def join(task: asyncio.Task[T]) -> T:
     return task.result()
 
 
-async def wait_for_event(event: asyncio.Event, timeout: float) -> bool:
+async def wait_for_event(event: asyncio.Event, timeout: float | None) -> bool:
     """Returns whether the event was set before the timeout."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout):

@@ -97,14 +97,30 @@ class ReadOptions(TypedDict, total=False):
     traceparent: str
 
 
-class WriteOptions(TypedDict, total=False):
-    """The keyword arguments that every write accepts."""
+class RangeOptions(ReadOptions, total=False):
+    """The keyword arguments of `scan`, `members` and `fields`. Bounds compare bytes."""
+
+    gte: Data | None
+    gt: Data | None
+    lte: Data | None
+    lt: Data | None
+    descending: bool
+    limit: int | None
+
+
+class ClearOptions(TypedDict, total=False):
+    """The keyword arguments of `clear`."""
 
     level: WriteLevel | None
     ack_regions: int
-    repeat: Unfinished | None
     timeout: float | None
     traceparent: str
+
+
+class WriteOptions(ClearOptions, total=False):
+    """The keyword arguments that every other write accepts."""
+
+    repeat: Unfinished | None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -156,6 +172,8 @@ class Lookup(Content):
 
     found: bool
     """Whether the row exists. For a flag, whether it is on."""
+    fence: int | None
+    """For a strong read of a register, the fencing number of the strong write that stored the value."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -196,7 +214,17 @@ class WriteResult:
     """The row's version immediately after the write."""
     total: int | None
     """The value of a counter, quota or distinct count immediately after the write."""
+    fence: int | None
+    """For a strong write to a register or bundle, a number that is greater than that of every earlier such write."""
     receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClearResult:
+    deleted: int
+    """The number of deleted rows. Each element and each field is a row, and a bundle is one row."""
+    receipt: Receipt
+    """The receipt of the last request."""
 
 
 @dataclass(frozen=True, kw_only=True)

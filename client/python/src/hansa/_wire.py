@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, get_args
+from typing import Any, cast, get_args
 
 from . import _errors
 from ._errors import HansaError, InternalError, invalid
@@ -16,13 +16,16 @@ from ._types import (
     Field,
     FieldType,
     Lookup,
+    RangeOptions,
     ReadLevel,
+    ReadOptions,
     Receipt,
     RequestId,
     Row,
     Start,
     StreamLevel,
     Wish,
+    to_bytes,
 )
 from .generated import kv_pb2 as pb
 
@@ -98,6 +101,21 @@ def encode_field(field: Field | None) -> pb.Field | None:
     return pb.Field(**{field.type: field.name})
 
 
+def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range | None, ReadOptions]:
+    """Separates the range from the other options. An empty range is None, which older nodes can also serve."""
+    rest: dict[str, Any] = dict(options)
+    bounds = {name: to_bytes(it) for name in ("gte", "gt", "lte", "lt") if (it := rest.pop(name, None)) is not None}
+    for inclusive, exclusive in (("gte", "gt"), ("lte", "lt")):
+        if inclusive in bounds and exclusive in bounds:
+            raise invalid(f"both `{inclusive}` and `{exclusive}` are set: pass only one of them", exclusive)
+    limit = rest.pop("limit", None)
+    # The protocol would read 0 as no limit.
+    if limit is not None and limit < 1:
+        raise invalid("`limit` must be at least 1: omit it to read all rows", "limit")
+    message = pb.Range(**bounds, descending=rest.pop("descending", False), limit=limit, select=select)
+    return message if message.ByteSize() else None, cast(ReadOptions, rest)
+
+
 def set_start(request: pb.ChangesRequest | pb.ConsumersRequest, start: Start) -> None:
     if isinstance(start, datetime):
         request.time_ms = max(0, math.floor(start.timestamp() * 1000))
@@ -130,6 +148,7 @@ def error(message: pb.Error, *, is_read: bool) -> HansaError:
     result = _errors.from_status(message.code, message.reason, text, "no" if is_known else "maybe")
     result.field = message.field
     result.etag = message.etag
+    result.current = lookup(message.current) if message.HasField("current") else None
     result.regions = tuple(message.regions)
     result.retry_after = message.retry_after_ms / 1000 or None
     return result
@@ -191,7 +210,7 @@ def _position(message: pb.ScanRow | pb.Change) -> dict[str, Any]:
 
 
 def lookup(message: pb.BatchRow) -> Lookup:
-    return Lookup(found=message.found, **content(message))
+    return Lookup(found=message.found, fence=message.fence or None, **content(message))
 
 
 def row(message: pb.ScanRow) -> Row:

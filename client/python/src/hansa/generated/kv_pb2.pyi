@@ -33,6 +33,13 @@ class Applied(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     APPLIED_NO: _ClassVar[Applied]
     APPLIED_MAYBE: _ClassVar[Applied]
 
+class RangeSelect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    RANGE_SELECT_UNSPECIFIED: _ClassVar[RangeSelect]
+    RANGE_SELECT_KEYS: _ClassVar[RangeSelect]
+    RANGE_SELECT_COUNT: _ClassVar[RangeSelect]
+    RANGE_SELECT_PARTITION_KEYS: _ClassVar[RangeSelect]
+
 class ChangeKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     CHANGE_KIND_UNSPECIFIED: _ClassVar[ChangeKind]
@@ -57,6 +64,10 @@ LEVEL_STABLE: Level
 APPLIED_UNSPECIFIED: Applied
 APPLIED_NO: Applied
 APPLIED_MAYBE: Applied
+RANGE_SELECT_UNSPECIFIED: RangeSelect
+RANGE_SELECT_KEYS: RangeSelect
+RANGE_SELECT_COUNT: RangeSelect
+RANGE_SELECT_PARTITION_KEYS: RangeSelect
 CHANGE_KIND_UNSPECIFIED: ChangeKind
 CHANGE_KIND_PUT: ChangeKind
 CHANGE_KIND_DELETE: ChangeKind
@@ -114,18 +125,20 @@ class RequestId(_message.Message):
     def __init__(self, session: _Optional[int] = ..., seq: _Optional[int] = ..., issued_hlc: _Optional[int] = ..., attempt: _Optional[int] = ..., first_node: _Optional[str] = ..., first_level: _Optional[_Union[Level, str]] = ...) -> None: ...
 
 class ReplyHeader(_message.Message):
-    __slots__ = ("level", "session_token", "receipt", "server_hlc", "epoch")
+    __slots__ = ("level", "session_token", "receipt", "server_hlc", "epoch", "fence")
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
     level: Level
     session_token: bytes
     receipt: Receipt
     server_hlc: int
     epoch: int
-    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., server_hlc: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
+    fence: int
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., server_hlc: _Optional[int] = ..., epoch: _Optional[int] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class Receipt(_message.Message):
     __slots__ = ("staleness_ms", "served_by", "served_in", "replicas", "regions", "durable_regions", "wan_round_trips", "absorbed", "merged", "forwarded_to", "path", "wish", "missed_wishes")
@@ -261,6 +274,32 @@ class DeleteReply(_message.Message):
     etag: bytes
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
 
+class ClearRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "sort", "field", "page_token", "options")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    sort: bytes
+    field: Field
+    page_token: bytes
+    options: RequestOptions
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ...) -> None: ...
+
+class ClearReply(_message.Message):
+    __slots__ = ("header", "deleted", "next_page_token")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    header: ReplyHeader
+    deleted: int
+    next_page_token: bytes
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deleted: _Optional[int] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+
 class CompareAndSetRequest(_message.Message):
     __slots__ = ("keyspace", "key", "sort", "expect_absent", "expect_etag", "expect_value", "value", "options", "ttl_ms", "field")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -378,7 +417,7 @@ class AtomicReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., etag: _Optional[bytes] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort_prefix", "page_size", "page_token", "options", "whole_sort", "key_prefix")
+    __slots__ = ("keyspace", "key", "sort_prefix", "page_size", "page_token", "options", "whole_sort", "key_prefix", "range")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIX_FIELD_NUMBER: _ClassVar[int]
@@ -387,6 +426,7 @@ class ScanRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     WHOLE_SORT_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort_prefix: bytes
@@ -395,19 +435,42 @@ class ScanRequest(_message.Message):
     options: RequestOptions
     whole_sort: bool
     key_prefix: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., whole_sort: bool = ..., key_prefix: _Optional[bytes] = ...) -> None: ...
+    range: Range
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_prefix: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., whole_sort: bool = ..., key_prefix: _Optional[bytes] = ..., range: _Optional[_Union[Range, _Mapping]] = ...) -> None: ...
+
+class Range(_message.Message):
+    __slots__ = ("gte", "gt", "lte", "lt", "descending", "limit", "select")
+    GTE_FIELD_NUMBER: _ClassVar[int]
+    GT_FIELD_NUMBER: _ClassVar[int]
+    LTE_FIELD_NUMBER: _ClassVar[int]
+    LT_FIELD_NUMBER: _ClassVar[int]
+    DESCENDING_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    SELECT_FIELD_NUMBER: _ClassVar[int]
+    gte: bytes
+    gt: bytes
+    lte: bytes
+    lt: bytes
+    descending: bool
+    limit: int
+    select: RangeSelect
+    def __init__(self, gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ..., descending: bool = ..., limit: _Optional[int] = ..., select: _Optional[_Union[RangeSelect, str]] = ...) -> None: ...
 
 class ScanReply(_message.Message):
-    __slots__ = ("header", "rows", "next_page_token", "read_permille")
+    __slots__ = ("header", "rows", "next_page_token", "read_permille", "range_applied", "count")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     READ_PERMILLE_FIELD_NUMBER: _ClassVar[int]
+    RANGE_APPLIED_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     header: ReplyHeader
     rows: _containers.RepeatedCompositeFieldContainer[ScanRow]
     next_page_token: bytes
     read_permille: int
-    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ...) -> None: ...
+    range_applied: bool
+    count: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[ScanRow, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., read_permille: _Optional[int] = ..., range_applied: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class ScanRow(_message.Message):
     __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field")
@@ -462,23 +525,25 @@ class BatchGetReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., rows: _Optional[_Iterable[_Union[BatchRow, _Mapping]]] = ...) -> None: ...
 
 class BatchRow(_message.Message):
-    __slots__ = ("found", "value", "total", "siblings", "etag", "expires_at_ms")
+    __slots__ = ("found", "value", "total", "siblings", "etag", "expires_at_ms", "fence")
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
     found: bool
     value: bytes
     total: int
     siblings: Siblings
     etag: bytes
     expires_at_ms: int
-    def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
+    fence: int
+    def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., total: _Optional[int] = ..., siblings: _Optional[_Union[Siblings, _Mapping]] = ..., etag: _Optional[bytes] = ..., expires_at_ms: _Optional[int] = ..., fence: _Optional[int] = ...) -> None: ...
 
 class MembersRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "sort", "page_size", "page_token", "options", "field")
+    __slots__ = ("keyspace", "key", "sort", "page_size", "page_token", "options", "field", "range")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -486,6 +551,7 @@ class MembersRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     FIELD_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort: bytes
@@ -493,17 +559,22 @@ class MembersRequest(_message.Message):
     page_token: bytes
     options: RequestOptions
     field: Field
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., field: _Optional[_Union[Field, _Mapping]] = ...) -> None: ...
+    range: Range
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ...) -> None: ...
 
 class MembersReply(_message.Message):
-    __slots__ = ("header", "elements", "next_page_token")
+    __slots__ = ("header", "elements", "next_page_token", "range_applied", "count")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ELEMENTS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    RANGE_APPLIED_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     header: ReplyHeader
     elements: _containers.RepeatedScalarFieldContainer[bytes]
     next_page_token: bytes
-    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., elements: _Optional[_Iterable[bytes]] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+    range_applied: bool
+    count: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., elements: _Optional[_Iterable[bytes]] = ..., next_page_token: _Optional[bytes] = ..., range_applied: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class ChangesRequest(_message.Message):
     __slots__ = ("keyspace", "key", "sort_prefix", "key_prefix", "cursor", "time_ms", "rows", "current_only", "ends", "keys_only", "slice", "slices", "wait_ms", "options", "without_parts")
@@ -614,7 +685,7 @@ class Lost(_message.Message):
     def __init__(self, region: _Optional[str] = ..., from_ms: _Optional[int] = ..., to_ms: _Optional[int] = ...) -> None: ...
 
 class PullRequest(_message.Message):
-    __slots__ = ("keyspace", "consumer", "max", "wait_ms", "answer_ms", "options", "pull_id")
+    __slots__ = ("keyspace", "consumer", "max", "wait_ms", "answer_ms", "options", "pull_id", "max_per_key")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     MAX_FIELD_NUMBER: _ClassVar[int]
@@ -622,6 +693,7 @@ class PullRequest(_message.Message):
     ANSWER_MS_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     PULL_ID_FIELD_NUMBER: _ClassVar[int]
+    MAX_PER_KEY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     consumer: str
     max: int
@@ -629,15 +701,18 @@ class PullRequest(_message.Message):
     answer_ms: int
     options: RequestOptions
     pull_id: int
-    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., answer_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., pull_id: _Optional[int] = ...) -> None: ...
+    max_per_key: int
+    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., max: _Optional[int] = ..., wait_ms: _Optional[int] = ..., answer_ms: _Optional[int] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., pull_id: _Optional[int] = ..., max_per_key: _Optional[int] = ...) -> None: ...
 
 class PullReply(_message.Message):
-    __slots__ = ("header", "deliveries")
+    __slots__ = ("header", "deliveries", "generation")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
     header: ReplyHeader
     deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
-    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
+    generation: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("handle", "attempt", "change")
@@ -792,7 +867,7 @@ class OverlapReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., common: _Optional[int] = ...) -> None: ...
 
 class PipeRequest(_message.Message):
-    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "cancel", "ping")
+    __slots__ = ("id", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear", "cancel", "ping")
     ID_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -808,6 +883,7 @@ class PipeRequest(_message.Message):
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    CLEAR_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -825,12 +901,13 @@ class PipeRequest(_message.Message):
     consumers: ConsumersRequest
     overlap: OverlapRequest
     atomic: AtomicRequest
+    clear: ClearRequest
     cancel: bool
     ping: bool
-    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[UpdateRequest, _Mapping]] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetRequest, _Mapping]] = ..., members: _Optional[_Union[MembersRequest, _Mapping]] = ..., changes: _Optional[_Union[ChangesRequest, _Mapping]] = ..., pull: _Optional[_Union[PullRequest, _Mapping]] = ..., ack: _Optional[_Union[AckRequest, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersRequest, _Mapping]] = ..., overlap: _Optional[_Union[OverlapRequest, _Mapping]] = ..., atomic: _Optional[_Union[AtomicRequest, _Mapping]] = ..., clear: _Optional[_Union[ClearRequest, _Mapping]] = ..., cancel: bool = ..., ping: bool = ...) -> None: ...
 
 class PipeReply(_message.Message):
-    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic")
+    __slots__ = ("id", "hello", "error", "get", "put", "delete", "compare_and_set", "update", "scan", "batch_get", "members", "changes", "pull", "ack", "consumers", "overlap", "atomic", "clear")
     ID_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -848,6 +925,7 @@ class PipeReply(_message.Message):
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    CLEAR_FIELD_NUMBER: _ClassVar[int]
     id: int
     hello: Hello
     error: Error
@@ -865,7 +943,8 @@ class PipeReply(_message.Message):
     consumers: ConsumersReply
     overlap: OverlapReply
     atomic: AtomicReply
-    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ...) -> None: ...
+    clear: ClearReply
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., get: _Optional[_Union[GetReply, _Mapping]] = ..., put: _Optional[_Union[PutReply, _Mapping]] = ..., delete: _Optional[_Union[DeleteReply, _Mapping]] = ..., compare_and_set: _Optional[_Union[CompareAndSetReply, _Mapping]] = ..., update: _Optional[_Union[UpdateReply, _Mapping]] = ..., scan: _Optional[_Union[ScanReply, _Mapping]] = ..., batch_get: _Optional[_Union[BatchGetReply, _Mapping]] = ..., members: _Optional[_Union[MembersReply, _Mapping]] = ..., changes: _Optional[_Union[ChangesReply, _Mapping]] = ..., pull: _Optional[_Union[PullReply, _Mapping]] = ..., ack: _Optional[_Union[AckReply, _Mapping]] = ..., consumers: _Optional[_Union[ConsumersReply, _Mapping]] = ..., overlap: _Optional[_Union[OverlapReply, _Mapping]] = ..., atomic: _Optional[_Union[AtomicReply, _Mapping]] = ..., clear: _Optional[_Union[ClearReply, _Mapping]] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("cluster_id", "node", "region", "epoch", "server_hlc", "version", "in_flight_max", "homes", "waiting_max", "supports_cancel")
@@ -902,7 +981,7 @@ class Home(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "reason", "applied", "message", "etag", "retry_after_ms", "session_token", "field", "server_hlc", "regions")
+    __slots__ = ("code", "reason", "applied", "message", "etag", "retry_after_ms", "session_token", "field", "server_hlc", "regions", "current")
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
@@ -913,6 +992,7 @@ class Error(_message.Message):
     FIELD_FIELD_NUMBER: _ClassVar[int]
     SERVER_HLC_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
     code: int
     reason: str
     applied: Applied
@@ -923,4 +1003,5 @@ class Error(_message.Message):
     field: str
     server_hlc: int
     regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., applied: _Optional[_Union[Applied, str]] = ..., message: _Optional[str] = ..., etag: _Optional[bytes] = ..., retry_after_ms: _Optional[int] = ..., session_token: _Optional[bytes] = ..., field: _Optional[str] = ..., server_hlc: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    current: BatchRow
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., applied: _Optional[_Union[Applied, str]] = ..., message: _Optional[str] = ..., etag: _Optional[bytes] = ..., retry_after_ms: _Optional[int] = ..., session_token: _Optional[bytes] = ..., field: _Optional[str] = ..., server_hlc: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., current: _Optional[_Union[BatchRow, _Mapping]] = ...) -> None: ...
