@@ -7,12 +7,13 @@ import { Discovery } from "./discovery.js";
 import { invalid } from "./errors.js";
 import { execute } from "./execute.js";
 import type { ConsumersRequestSchema } from "./generated/hansa/v1/kv_pb.js";
+import { Lock, type LockOptions } from "./lock.js";
 import { callOptions, Operations } from "./operations.js";
 import { Router, TIMER_MAX_MS } from "./router.js";
-import { withScope } from "./scope.js";
+import { ignore, withScope } from "./scope.js";
 import { SessionState, TOKEN_BYTES_MAX } from "./session-state.js";
 import { Session } from "./session.js";
-import type { CallOptions } from "./types.js";
+import type { Bytes, CallOptions } from "./types.js";
 import * as wire from "./wire.js";
 
 /**
@@ -79,6 +80,32 @@ export class Client extends Operations {
   /** Continues a session that any Hansa SDK has exported. */
   resume(exported: string): Session {
     return new Session(this.#router, SessionState.resume(exported));
+  }
+
+  /**
+   * Acquires a lock that is stored in a register keyspace. The client renews it until you release it.
+   *
+   * Fails with `CONDITION_FAILED` if the lock is still held by another owner after `waitMs`. Temporary errors and unknown
+   * outcomes are retried until the wait is over.
+   */
+  lock(keyspace: string, key: Bytes, options: LockOptions = {}): Promise<Lock> {
+    return Lock.acquire(this.#router, keyspace, key, options);
+  }
+
+  /** Acquires a lock, runs `work`, and releases the lock. If the release fails, the lock becomes free when its lease ends. */
+  async withLock<T>(
+    keyspace: string,
+    key: Bytes,
+    work: (lock: Lock) => T | Promise<T>,
+    options: LockOptions = {},
+  ): Promise<T> {
+    const lock = await this.lock(keyspace, key, options);
+    try {
+      return await work(lock);
+    } finally {
+      // Throwing would hide the outcome of the work.
+      await lock.release().catch(ignore);
+    }
   }
 
   /** Returns a stream of the changes to a keyspace. Its first page fixes the starting position. */

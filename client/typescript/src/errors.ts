@@ -1,3 +1,5 @@
+import type { Found } from "./types.js";
+
 /**
  * Whether a failed call may have changed any data. After `no`, a retry is safe. After `maybe`, retry only with
  * `repeat: error.unfinished`.
@@ -25,6 +27,7 @@ export interface ErrorDetails {
   description: string;
   field?: string;
   etag?: Buffer;
+  current?: Found;
   retryAfterMs?: number;
   regions?: readonly string[];
   endpoint?: string;
@@ -56,6 +59,8 @@ export class HansaError extends Error {
   readonly attempts: number;
   /** Identifies a write whose outcome is unknown. Pass it as `repeat` to retry the write, also from another process. */
   readonly unfinished: string | undefined;
+  /** Private, so that logging the error does not print the value. */
+  readonly #current: Found | undefined;
 
   /** @internal */
   constructor(details: ErrorDetails) {
@@ -72,6 +77,12 @@ export class HansaError extends Error {
     this.endpoint = details.endpoint;
     this.attempts = details.attempts ?? 0;
     this.unfinished = details.unfinished;
+    this.#current = details.current;
+  }
+
+  /** For a failed `cas`, the row as it was at or after the failure. Undefined if the node could not read it in time. */
+  get current(): Found | undefined {
+    return this.#current;
   }
 
   /** Whether the call applied nothing and may succeed later without any change. */
@@ -82,7 +93,7 @@ export class HansaError extends Error {
 
 /** @internal Returns a copy of the error with some details replaced. */
 export function amend(error: HansaError, changes: Partial<ErrorDetails>): HansaError {
-  return new HansaError({ ...error, cause: error.cause, ...changes });
+  return new HansaError({ ...error, cause: error.cause, current: error.current, ...changes });
 }
 
 export function invalid(description: string, field?: string, reason = "INVALID"): HansaError {

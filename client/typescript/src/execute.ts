@@ -14,7 +14,7 @@ import { Interrupted, jitter, Scope } from "./scope.js";
 import type { SessionState } from "./session-state.js";
 import type { CallOptions, Level, Receipt } from "./types.js";
 import * as wire from "./wire.js";
-import { STALLED_AFTER_MS, type WriteClass } from "./write-health.js";
+import { STALLED_AFTER_MS, WriteHealth, type WriteClass } from "./write-health.js";
 
 /** A call that has applied nothing fails after this many pauses. A write with an unknown outcome continues until its deadline. */
 const PAUSES_MAX = 2;
@@ -122,9 +122,10 @@ class Call {
     return this.#startedAt + this.#totalMs - performance.now();
   }
 
-  /** Changes to a consumer are idempotent and have no request ID. */
+  /** A clear and the changes to a consumer have no request ID. */
   get #needsNumber(): boolean {
-    return this.plan.effect !== "read" && !this.plan.repeats && this.body.case !== "consumers";
+    const { effect, repeats } = this.plan;
+    return effect !== "read" && effect !== "clear" && !repeats && this.body.case !== "consumers";
   }
 
   async #inSession(session: SessionState): Promise<wire.ReplyBody> {
@@ -311,11 +312,6 @@ class Call {
     // The loser of a hedged read must not replace the winner's token.
     scope.throwIfEnded();
     this.#updateSession(reply);
-    // A node finds no body in a request that is newer than the node.
-    if (reply.value.field === "body") {
-      const why = "this node's version does not support the request: upgrade the node";
-      throw new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
-    }
     const error = wire.error(reply.value, true);
     // A cursor is valid in every region, and a stream that stayed in a cut-off region would never advance.
     if (this.body.case === "changes" && error.reason === "QUORUM_UNREACHABLE") throw new FailedAttempt("node", error);
@@ -325,7 +321,8 @@ class Call {
   async #write(endpoint: Endpoint, writeClass: WriteClass): Promise<wire.ReplyBody> {
     const pipe = await this.#connect(endpoint, this.#scope);
     const { node, region } = pipe.hello;
-    const health = endpoint.writes[writeClass];
+    // A healthy node can take seconds for a clear, so its duration says nothing about other writes.
+    const health = this.plan.effect === "clear" ? new WriteHealth() : endpoint.writes[writeClass];
     const roundTripMs = endpoint.roundTripMs ?? 0;
     const [wasUnknown, firstBefore] = [this.#isUnknown, this.#first];
     let sentAt = Infinity;
@@ -493,6 +490,11 @@ class Call {
 
 /** Classifies an error that applied nothing, and replaces the connection if its credentials failed. */
 function rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
+  // A node finds no body in a request that is newer than the node.
+  if (error.field === "body") {
+    const why = "this node's version does not support the request: upgrade the node";
+    return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
+  }
   const hasNewConnection = error.reason === "UNAUTHENTICATED" && endpoint.reauthenticate(pipe);
   return new FailedAttempt(hasNewConnection ? "unauthenticated" : failureOf(error.reason), error);
 }

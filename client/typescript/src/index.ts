@@ -1,6 +1,6 @@
 // The Hansa SDK for Node.js. Reading order:
 //
-// 1. client.ts, operations.ts, session.ts, changes.ts and consumer.ts are the public API.
+// 1. client.ts, operations.ts, session.ts, changes.ts, consumer.ts and lock.ts are the public API.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
 // 4. pipe.ts and dial.ts are the only modules that use gRPC.
@@ -18,6 +18,7 @@ export type {
   Failed,
   PullOptions,
 } from "./consumer.js";
+export type { Lock, LockOptions } from "./lock.js";
 export type { Operations } from "./operations.js";
 export type { Pages } from "./pages.js";
 export type { Session } from "./session.js";

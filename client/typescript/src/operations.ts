@@ -1,9 +1,9 @@
-import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { create } from "@bufbuild/protobuf";
 
-import { invalid } from "./errors.js";
-import { execute, type BodyInit, type Plan } from "./execute.js";
+import { amend, HansaError, invalid } from "./errors.js";
+import { execute, type BodyInit, type Plan, type ReplyOf } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
-import { Pages } from "./pages.js";
+import { Pages, type Fetch } from "./pages.js";
 import { parseUnfinished } from "./request-ids.js";
 import { startsWith } from "./residency.js";
 import type { Effect } from "./retry.js";
@@ -12,6 +12,9 @@ import type { SessionState } from "./session-state.js";
 import type * as t from "./types.js";
 import * as wire from "./wire.js";
 
+type ListBody = BodyInit & { case: "scan" | "members" };
+type ScanFilter = Pick<pb.ScanRequest, "keyspace"> &
+  Partial<Pick<pb.ScanRequest, "key" | "sortPrefix" | "keyPrefix" | "wholeSort">>;
 type WriteBody = BodyInit & { case: "put" | "delete" | "compareAndSet" | "update" | "atomic" };
 
 /** The reads and writes that a client and a session have in common. */
@@ -29,7 +32,7 @@ export abstract class Operations {
   async get(keyspace: string, key: t.Bytes, options: t.ReadOptions & t.RowOptions = {}): Promise<t.Got> {
     const body = { case: "get", value: rowAt(keyspace, key, options) } as const;
     const { reply, receipt } = await execute(this.#router, body, this.#readPlan(options));
-    return { found: reply.found, ...wire.content(reply), receipt };
+    return { ...wire.found(reply), receipt };
   }
 
   /** Like `get`, but the reply omits the contents if the row still has this etag. */
@@ -46,7 +49,7 @@ export abstract class Operations {
     if (reply.found && !reply.content.case && Buffer.compare(reply.etag, known) === 0) {
       return { unchanged: true, receipt };
     }
-    return { unchanged: false, found: reply.found, ...wire.content(reply), receipt };
+    return { unchanged: false, ...wire.found(reply), receipt };
   }
 
   /** Checks whether a set contains an element. */
@@ -73,7 +76,7 @@ export abstract class Operations {
         : { ...rowKey(it.key, it), element: wire.optionalBytes(it.element, "element") };
     const value = { keyspace, keys: keys.map(batchKey) };
     const { reply, receipt } = await execute(this.#router, { case: "batchGet", value }, this.#readPlan(options));
-    return { rows: reply.rows.map((it) => ({ found: it.found, ...wire.content(it) })), receipt };
+    return { rows: reply.rows.map(wire.found), receipt };
   }
 
   /** Counts the elements that two sets share. Fails with `TOO_FEW` if the count is below `atLeast`. */
@@ -102,20 +105,32 @@ export abstract class Operations {
   }
 
   /** Lists the fields of a map. A set field has one row for each element. */
-  fields(keyspace: string, key: t.Bytes, options: t.PageOptions & { sort?: t.Bytes } = {}): Pages<t.Row> {
+  fields(keyspace: string, key: t.Bytes, options: t.FieldsOptions = {}): Pages<t.Row> {
     const sortPrefix = wire.optionalBytes(options.sort, "sort");
     return this.#scan({ keyspace, key: wire.bytes(key, "key"), sortPrefix, wholeSort: true }, options);
   }
 
   /** Lists the elements of a set in byte order. */
-  members(keyspace: string, key: t.Bytes, options: t.PageOptions & t.RowOptions = {}): Pages<Buffer> {
-    const request = { ...rowAt(keyspace, key, options), pageSize: wire.count(options.pageSize, "pageSize") };
-    const plan = this.#readPlan(options);
-    return new Pages(wire.optionalBytes(options.pageToken, "pageToken"), async (pageToken) => {
-      const body = { case: "members", value: { ...request, pageToken } } as const;
-      const { reply, receipt } = await execute(this.#router, body, plan);
-      return { items: reply.elements.map(wire.buffer), nextPageToken: nextToken(reply), receipt };
-    });
+  members(keyspace: string, key: t.Bytes, options: t.RangeOptions & t.RowOptions = {}): Pages<Buffer> {
+    const body = { case: "members", value: rowAt(keyspace, key, options) } as const;
+    const fetch = this.#fetcher(body, pb.RangeSelect.UNSPECIFIED, options, (it) => it.elements.map(wire.buffer));
+    return new Pages(firstToken(options), fetch, this.#counter(body, options));
+  }
+
+  /** Lists the partition keys that have at least one row, shard by shard. */
+  partitionKeys(keyspace: string, options: t.PartitionKeysOptions = {}): Pages<Buffer> {
+    const body = {
+      case: "scan",
+      value: { keyspace, keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix") },
+    } as const;
+    const select = pb.RangeSelect.PARTITION_KEYS;
+    const fetch = this.#fetcher(body, select, options, ({ rows }) => rows.map((it) => wire.buffer(it.key)));
+    // A node can count rows, but not partition keys.
+    return new Pages(
+      firstToken(options),
+      fetch,
+      this.#fetcher(body, select, options, ({ rows }) => [rows.length]),
+    );
   }
 
   /** Writes a register, or adds a sibling in a multi keyspace. */
@@ -136,8 +151,33 @@ export abstract class Operations {
   }
 
   /**
+   * Deletes a whole partition key, set or map. The deletion is not atomic, and concurrent additions survive. After an error
+   * with `applied: "maybe"`, some rows may be deleted: call `clear` again.
+   */
+  async clear(keyspace: string, key: t.Bytes, options: t.ClearOptions = {}): Promise<t.Cleared> {
+    const [request, plan] = [rowAt(keyspace, key, options), this.#writePlan("clear", options)];
+    if (plan.repeats) throw invalid("`clear` has no request ID: call it again without `repeat`", "repeat");
+    let deleted = 0;
+    let pageToken: Buffer | undefined;
+    try {
+      for (;;) {
+        const body = { case: "clear", value: { ...request, pageToken } } as const;
+        const { reply, receipt } = await execute(this.#router, body, plan);
+        deleted += Number(reply.deleted);
+        pageToken = nextToken(reply);
+        if (!pageToken) return { deleted, receipt };
+      }
+    } catch (error) {
+      if (deleted === 0 || !(error instanceof HansaError)) throw error;
+      const description = `${deleted} rows were deleted before a request failed, so call \`clear\` again: ${error.description}`;
+      const kind = error.kind === "cancelled" ? error.kind : "indeterminate";
+      throw amend(error, { kind, applied: "maybe", description });
+    }
+  }
+
+  /**
    * Writes a register if a condition holds, at level strong. A `null` value deletes the register. If the condition does not
-   * hold, the call fails with `CONDITION_FAILED`, and the error has the current etag.
+   * hold, the call fails with `CONDITION_FAILED`, and the error has the `current` row.
    */
   async cas(keyspace: string, key: t.Bytes, value: t.Bytes | null, options: t.CasOptions): Promise<t.Written> {
     const expect = exactlyOne("ifAbsent, ifEtag and ifValue", [
@@ -216,19 +256,42 @@ export abstract class Operations {
     return this.#write({ case: "atomic", value }, isConditional || counts ? "once" : "idempotent", options);
   }
 
-  #scan(
-    request: Pick<MessageInitShape<typeof pb.ScanRequestSchema>, ScanFilter>,
-    options: t.PageOptions,
-  ): Pages<t.Row> {
-    const pageSize = wire.count(options.pageSize, "pageSize");
-    const plan = this.#readPlan(options);
-    return new Pages(wire.optionalBytes(options.pageToken, "pageToken"), async (pageToken) => {
-      const body = { case: "scan", value: { ...request, pageSize, pageToken } } as const;
-      const { reply, receipt } = await execute(this.#router, body, plan);
+  #scan(value: ScanFilter, options: t.RangeOptions & { keysOnly?: boolean }): Pages<t.Row> {
+    const body = { case: "scan", value } as const;
+    const select = options.keysOnly ? pb.RangeSelect.KEYS : pb.RangeSelect.UNSPECIFIED;
+    const fetch = this.#fetcher(body, select, options, ({ rows }) =>
       // A node of version 0.1.0 ignores the prefix.
-      const rows = reply.rows.filter((it) => startsWith(it.key, request.keyPrefix ?? wire.EMPTY));
-      return { items: rows.map(wire.row), nextPageToken: nextToken(reply), receipt };
-    });
+      rows.filter((it) => startsWith(it.key, value.keyPrefix ?? wire.EMPTY)).map(wire.row),
+    );
+    return new Pages(firstToken(options), fetch, this.#counter(body, options));
+  }
+
+  #counter(body: ListBody, options: t.RangeOptions): Fetch<number> {
+    return this.#fetcher(body, pb.RangeSelect.COUNT, options, (it) => [Number(it.count ?? 0n)]);
+  }
+
+  /** Returns a function that fetches one page of a scan or a set. */
+  #fetcher<O extends ListBody["case"], Item>(
+    body: ListBody & { case: O },
+    select: pb.RangeSelect,
+    options: t.RangeOptions,
+    items: (reply: ReplyOf<O>) => Item[],
+  ): Fetch<Item> {
+    const [range, pageSize] = [wire.range(options, select), wire.count(options.pageSize, "pageSize")];
+    const plan = this.#readPlan(options);
+    return async (pageToken) => {
+      const request = { case: body.case, value: { ...body.value, range, pageSize, pageToken } } as ListBody;
+      const { reply, receipt } = await execute(this.#router, request, plan);
+      // An older node ignores the range and returns all rows.
+      if (range && !reply.rangeApplied) {
+        throw invalid(
+          "this node does not support ranges: upgrade it, or connect to an upgraded node",
+          undefined,
+          "NOT_SERVED",
+        );
+      }
+      return { items: items(reply as ReplyOf<O>), nextPageToken: nextToken(reply), receipt };
+    };
   }
 
   #update(keyspace: string, key: t.Bytes, change: pb.UpdateRequest["change"], options: t.WriteOptions & t.RowOptions) {
@@ -237,20 +300,25 @@ export abstract class Operations {
   }
 
   async #write(body: WriteBody, effect: Effect, options: t.WriteOptions, usual?: t.Level): Promise<t.Written> {
+    const { reply, receipt } = await execute(this.#router, body, this.#writePlan(effect, options, usual));
+    const total = "total" in reply ? reply.total : undefined;
+    return { etag: wire.buffer(reply.etag), total, fence: reply.header?.fence || undefined, receipt };
+  }
+
+  #writePlan(effect: Effect, options: t.WriteOptions, usual?: t.Level): Plan {
     if ("wishes" in options && options.wishes !== undefined) {
       throw invalid("a write cannot use ranked consistency preferences: specify one level", "wishes");
     }
     const repeats = options.repeat === undefined ? undefined : parseUnfinished(options.repeat);
     const level = repeats?.level ?? options.level ?? usual ?? this.#defaultLevel;
-    const { reply, receipt } = await execute(this.#router, body, {
+    return {
       ...callOptions(options),
       effect,
       level,
       repeats,
       session: this.#session,
       options: { level: wire.level(level), ackRegions: wire.count(options.ackRegions, "ackRegions") },
-    });
-    return { etag: wire.buffer(reply.etag), total: "total" in reply ? reply.total : undefined, receipt };
+    };
   }
 
   #readPlan(options: t.ReadOptions, unlessEtag?: Uint8Array): Plan {
@@ -279,8 +347,6 @@ export abstract class Operations {
   }
 }
 
-type ScanFilter = "keyspace" | "key" | "sortPrefix" | "keyPrefix" | "wholeSort";
-
 /** Copies the options that every call has, and no others. */
 export function callOptions({ deadlineMs, signal, traceparent }: t.CallOptions): t.CallOptions {
   return { deadlineMs, signal, traceparent };
@@ -292,6 +358,10 @@ function rowKey(key: t.Bytes, { sort, field }: t.RowOptions) {
 
 function rowAt(keyspace: string, key: t.Bytes, options: t.RowOptions) {
   return { keyspace, ...rowKey(key, options) };
+}
+
+function firstToken(options: t.PageOptions): Uint8Array | undefined {
+  return wire.optionalBytes(options.pageToken, "pageToken");
 }
 
 function nextToken(reply: { nextPageToken: Uint8Array }): Buffer | undefined {

@@ -10,11 +10,15 @@ import type { HansaError } from "./errors.js";
  */
 export type RetryTarget = "anywhere" | "sameRegion" | "sameNode" | "nowhere";
 
-/** The effect of executing an operation twice. An operation that must run `once` is an increment or has a condition. */
-export type Effect = "read" | "idempotent" | "once";
+/**
+ * The effect of executing an operation twice. An operation that must run `once` is an increment or has a condition. A `clear`
+ * has no request ID, so a second run could also delete newer rows.
+ */
+export type Effect = "read" | "idempotent" | "once" | "clear";
 
 /** Returns the endpoints that a write may use once its outcome is unknown. */
 export function targetAfterUnknown(effect: Effect, isStrong: boolean, isRepeat: boolean): RetryTarget {
+  if (effect === "clear") return "nowhere";
   if (isStrong) return effect === "once" ? "sameRegion" : "anywhere";
   return effect === "once" && !isRepeat ? "nowhere" : "sameNode";
 }

@@ -63,6 +63,14 @@ export interface DeleteOptions extends WriteOptions, RowOptions {
   context?: Uint8Array;
 }
 
+/** Without `sort` and `field`, a clear deletes all rows of the partition key. The deadline applies to each request. */
+export interface ClearOptions extends Omit<WriteOptions, "repeat"> {
+  /** The sort key of the one set or map to delete. May be empty. */
+  sort?: Bytes;
+  /** The one set field of a map to delete. */
+  field?: Field;
+}
+
 export interface PutOptions extends DeleteOptions {
   /** The value's time to live, at least 1000. */
   ttlMs?: number;
@@ -105,7 +113,40 @@ export interface PageOptions extends ReadOptions {
   pageToken?: Uint8Array;
 }
 
-export interface ScanOptions extends PageOptions {
+/** Bounds compare bytes. They apply to the sort key in `scan`, the element in `members`, and the name in `fields`. */
+export interface RangeOptions extends PageOptions {
+  /** The inclusive lower bound. */
+  gte?: Bytes;
+  /** The exclusive lower bound. */
+  gt?: Bytes;
+  /** The inclusive upper bound. */
+  lte?: Bytes;
+  /** The exclusive upper bound. */
+  lt?: Bytes;
+  /** Starts at the upper bound. */
+  descending?: boolean;
+  /** The largest number of items in all pages together. At least 1. */
+  limit?: number;
+}
+
+export interface FieldsOptions extends RangeOptions {
+  /** The sort key of the map. The default is empty. */
+  sort?: Bytes;
+  /** Omits the contents, etags and expiration times of the rows. */
+  keysOnly?: boolean;
+}
+
+export interface PartitionKeysOptions extends PageOptions {
+  /** Limits the listing to partition keys with this prefix. */
+  keyPrefix?: Bytes;
+  /** The largest number of keys in all pages together. At least 1. */
+  limit?: number;
+}
+
+/** Bounds and `descending` require `key`. */
+export interface ScanOptions extends RangeOptions {
+  /** Omits the contents, etags and expiration times of the rows. */
+  keysOnly?: boolean;
   /** Limits the scan to one partition key. */
   key?: Bytes;
   /** Limits the scan to sort keys with this prefix. Requires `key`. */
@@ -168,6 +209,8 @@ export interface Content {
 export interface Found extends Content {
   /** Whether the row exists. For a flag, whether it is on. */
   found: boolean;
+  /** For a strong read of a register, the fencing number of the strong write that stored the value. */
+  fence: bigint | undefined;
 }
 
 export interface Got extends Found {
@@ -199,6 +242,15 @@ export interface Written {
   etag: Buffer;
   /** The value of a counter or quota after the write, or the estimate of a distinct count. */
   total: bigint | undefined;
+  /** For a strong write to a register or bundle, a number that is greater than that of every earlier such write. */
+  fence: bigint | undefined;
+  receipt: Receipt;
+}
+
+export interface Cleared {
+  /** The number of deleted rows. Each element and each field is a row, and a bundle is one row. */
+  deleted: number;
+  /** The receipt of the last request. */
   receipt: Receipt;
 }
 

@@ -1,8 +1,10 @@
 // Validates arguments, and converts between the SDK's types and the generated protobuf messages.
 
+import { create } from "@bufbuild/protobuf";
+
 import { HansaError, invalid, kindOf } from "./errors.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
-import type { Bytes, Change, Content, Field, Integer, Level, Receipt, Row } from "./types.js";
+import type { Bytes, Change, Content, Field, Found, Integer, Level, RangeOptions, Receipt, Row } from "./types.js";
 
 export type RequestBody = Exclude<pb.PipeRequest["body"], { case: undefined }>;
 export type ReplyBody = pb.PipeReply["body"];
@@ -89,6 +91,23 @@ export function field(it: Field | undefined) {
   return { of: { case: it.type, value: bytes(it.name, "field") } };
 }
 
+/** Returns undefined for an empty range, so that older nodes can also serve the request. */
+export function range(options: RangeOptions, select: pb.RangeSelect): pb.Range | undefined {
+  const bound = <Name extends "gte" | "gt" | "lte" | "lt">(inclusive: Name, exclusive: Name) => {
+    const [name, other] = [inclusive, exclusive].filter((it) => options[it] !== undefined);
+    if (other) throw invalid(`both \`${inclusive}\` and \`${exclusive}\` are set: use one of them`, exclusive);
+    return name && { case: name, value: bytes(options[name] ?? EMPTY, name) };
+  };
+  const { descending, limit } = options;
+  // The wire format would read 0 as no limit.
+  if (limit !== undefined && !(Number.isSafeInteger(limit) && limit >= 1)) {
+    throw invalid("`limit` must be an integer of at least 1: omit it to read all rows", "limit");
+  }
+  const [lower, upper] = [bound("gte", "gt"), bound("lte", "lt")];
+  if (!lower && !upper && !descending && !limit && !select) return undefined;
+  return create(pb.RangeSchema, { lower, upper, descending, limit: BigInt(limit ?? 0), select });
+}
+
 /** Copies bytes out of a reply, so that keeping one value does not keep the whole reply in memory. */
 export function buffer(value: Uint8Array): Buffer {
   return Buffer.from(value);
@@ -112,6 +131,7 @@ export function error(it: pb.Error, isRead: boolean): HansaError {
     description: it.message.includes(it.field) ? it.message : `${it.message} (field \`${it.field}\`)`,
     field: it.field || undefined,
     etag: it.etag.length > 0 ? buffer(it.etag) : undefined,
+    current: it.current && found(it.current),
     retryAfterMs: it.retryAfterMs || undefined,
     regions: it.regions,
   });
@@ -172,6 +192,12 @@ export function content(it: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change):
     etag: buffer(it.etag),
     expiresAt: date(it.expiresAtMs),
   };
+}
+
+/** The wire format uses 0 for an absent fencing number. */
+export function found(it: pb.GetReply | pb.BatchRow): Found {
+  const fence = it.$typeName === "hansa.v1.BatchRow" ? it.fence : it.header?.fence;
+  return { found: it.found, ...content(it), fence: fence || undefined };
 }
 
 export function row(it: pb.ScanRow | pb.Change): Row {

@@ -3,12 +3,13 @@
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { describe, test, type TestContext } from "node:test";
+import { inspect } from "node:util";
 
 import { create } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
 import { Client, type ClientOptions } from "hansa-client";
 
-import { Applied, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
+import { Applied, BatchRowSchema, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { FakeNode, HLC, type Request } from "./fake.js";
 import { eventually, failure, PATIENT, TIMEOUT } from "./support.js";
 
@@ -308,6 +309,133 @@ describe("cancellation", TIMEOUT, () => {
   });
 });
 
+describe("pages", TIMEOUT, () => {
+  test("a range that an older node ignored is an error", async (t) => {
+    const [client, node] = await oneNode(t);
+    await failure(client.scan("k", { key: "a", gte: "" }).toArray(), { reason: "NOT_SERVED", applied: "no" });
+    await client.scan("k", { key: "a", descending: false }).toArray();
+    assert.deepEqual(
+      node.requests.map(({ body }) => body.case === "scan" && !!body.value.range),
+      [true, false],
+    );
+  });
+
+  test("a count and a clear add up all pages", async (t) => {
+    const [client, node] = await oneNode(t);
+    const first = (it: Request) =>
+      it.succeed({ rangeApplied: true, count: 3n, deleted: 3n, nextPageToken: Buffer.from("next") });
+    const last = (it: Request) => it.succeed({ rangeApplied: true, count: 4n, deleted: 4n });
+    const requests = script(
+      [node],
+      first,
+      last,
+      first,
+      last,
+      first,
+      (it) => it.reject("QUORUM_UNREACHABLE"),
+      (it) => it.break(),
+    );
+    assert.equal(await client.members("k", "a").count(), 7);
+    assert.equal((await client.clear("k", "a")).deleted, 7);
+    await failure(client.session().clear("k", "a"), { reason: "QUORUM_UNREACHABLE", applied: "maybe" });
+    await failure(client.clear("k", "a", { level: "strong" }), {
+      applied: "maybe",
+      attempts: 1,
+      unfinished: undefined,
+    });
+    const tokens = requests.map(({ body }) => "pageToken" in body.value && body.value.pageToken.length);
+    assert.deepEqual(tokens, [0, 4, 0, 4, 0, 4, 0]);
+    assert.ok(requests.every((it) => !it.requestId));
+  });
+});
+
+describe("locks", TIMEOUT, () => {
+  /** Longer than any test, so that only the test's own clock ends a lease. */
+  const leaseMs = 3_600_000;
+  const grant = (fence: bigint) => (it: Request) => it.succeed({}, { fence });
+  const timeOut = (it: Request) => it.reject("DEADLINE_EXCEEDED", { applied: Applied.MAYBE });
+  const conflict = (it: Request, value?: Uint8Array) => {
+    const current = value && create(BatchRowSchema, { found: true, content: { case: "value", value } });
+    it.reject("CONDITION_FAILED", { code: grpc.status.ABORTED, current });
+  };
+  const cas = (it?: Request) => (it?.body.case === "compareAndSet" ? it.body.value : assert.fail("expected a cas"));
+  const isRelease = (it: Request, of: Request) =>
+    cas(it).value === undefined && String(cas(it).expect.value) === String(cas(of).value);
+
+  /** Returns a function that advances the SDK's clock, as a pause of the process would. */
+  function clock(t: TestContext): (leases: number) => void {
+    const now = performance.now.bind(performance);
+    let aheadMs = 0;
+    t.mock.method(performance, "now", () => now() + aheadMs);
+    return (leases) => (aheadMs += leases * leaseMs);
+  }
+
+  /** Acquires a lock whose first renewal is due at once, because the reply took half of the lease. */
+  async function acquireSlowly(t: TestContext) {
+    const [client, node] = await oneNode(t);
+    const advance = clock(t);
+    node.handle = hang;
+    const acquiring = client.lock("k", "a", { leaseMs, owner: "worker 1" });
+    const first = await received(node, 0);
+    advance(0.5);
+    grant(7n)(first);
+    return { node, advance, first, lock: await acquiring };
+  }
+
+  test("renewals extend the lease and keep the fence", async (t) => {
+    const { node, advance, first, lock } = await acquireSlowly(t);
+    assert.match(Buffer.from(cas(first).value ?? []).toString(), /^hansa-lock\/1 [0-9a-f]{32} worker 1$/);
+    timeOut(await received(node, 1));
+    const renewal = await received(node, 2);
+    assert.deepEqual([cas(renewal).expect.value, cas(renewal).ttlMs], [cas(first).value, BigInt(leaseMs)]);
+    advance(0.35);
+    grant(8n)(renewal);
+    const last = await received(node, 3);
+    advance(0.35);
+    assert.deepEqual([lock.held, lock.fence], [true, 7n]);
+    conflict(last);
+    await eventually(() => assert.ok(lock.signal.aborted && !lock.held));
+  });
+
+  test("a late renewal does not restore a lost lock", async (t) => {
+    const { node, advance, lock } = await acquireSlowly(t);
+    const renewal = await received(node, 1);
+    advance(0.45);
+    grant(8n)(renewal);
+    await eventually(() => assert.ok(lock.signal.aborted));
+    assert.ok(!lock.held);
+  });
+
+  test("an unconfirmed attempt is recognized by its value, and the lock is released after the work", async (t) => {
+    const [client, node] = await oneNode(t);
+    const requests = script([node], timeOut, (it) => conflict(it, cas(it).value), grant(8n));
+    assert.equal(await client.withLock("k", "a", (lock) => lock.fence, { leaseMs }), 8n);
+    assert.deepEqual(cas(requests[2]).expect.value, cas(requests[0]).value);
+    assert.ok(isRelease(await received(node, 3), await received(node, 0)));
+  });
+
+  test("a lock that stays held reports its value, but does not log it", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => conflict(it, Buffer.from("other"));
+    const error = await failure(client.lock("k", "a", { waitMs: 0 }), { reason: "CONDITION_FAILED" });
+    assert.equal(error.current?.value?.toString(), "other");
+    assert.doesNotMatch(inspect(error), /Buffer/);
+  });
+
+  test("a cancelled attempt and a reply without a fence are released", async (t) => {
+    const [client, node] = await oneNode(t);
+    script([node], hang);
+    const cancel = new AbortController();
+    const cancelled = failure(client.lock("k", "a", { signal: cancel.signal }), { reason: "CANCELLED" });
+    const first = await received(node, 0);
+    cancel.abort();
+    await cancelled;
+    assert.ok(isRelease(await received(node, 1), first));
+    await failure(client.lock("k", "a"), { reason: "NOT_SERVED" });
+    assert.ok(isRelease(await received(node, 3), await received(node, 2)));
+  });
+});
+
 describe("arguments", TIMEOUT, () => {
   test("invalid arguments are rejected and do not break the connection", async (t) => {
     const [client, node] = await oneNode(t);
@@ -325,6 +453,11 @@ describe("arguments", TIMEOUT, () => {
       () => client.cas("k", "a", "v", { ifEtag: undefined as never }),
       () => client.atomic("k", "a", [{ put: "v", delete: true }]),
       async () => client.scan("k", { key: "" }),
+      async () => client.scan("k", { key: "a", gte: "a", gt: "b" }),
+      async () => client.members("k", "a", { limit: 0 }),
+      () => client.clear("k", "a", { repeat: "1-1-1/strong/n" } as never),
+      () => client.lock("k", "a", { leaseMs: 500 }),
+      () => client.lock("k", "a", { waitMs: -1 }),
       () => Client.connect({ endpoints: [] }),
       () => Client.connect({ endpoints: [node.url.replace("http://", "")] }),
       () => Client.connect({ endpoints: [node.url], stayInRegion: true }),

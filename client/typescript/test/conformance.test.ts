@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { once as event } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
@@ -101,6 +102,7 @@ function matches(pattern: unknown, actual: unknown): boolean {
   }
   if (typeof actual === "bigint" && typeof pattern === "number") return actual === BigInt(pattern);
   if (typeof pattern !== "object" || pattern instanceof Buffer) return pattern === actual;
+  if ("$greater" in pattern) return typeof actual === "bigint" && actual > (pattern.$greater as bigint);
   if (Array.isArray(actual)) {
     const hasEach = (items: unknown[]) => items.every((item) => actual.some((it) => matches(item, it)));
     const { $unordered, $contains } = pattern as Record<string, unknown[] | undefined>;
@@ -171,6 +173,10 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
   const keyspace = () => args.get<string>("keyspace");
   const at = () => [keyspace(), args.get("key")] as const;
   const row = ["sort", "field"];
+  const range = ["page_size", "gte", "gt", "lte", "lt", "descending", "limit"];
+  const list = async (name: string, pages: hansa.Pages<unknown>) =>
+    args.get("count") ? { count: await pages.count() } : { [name]: await pages.toArray() };
+  const lock = () => (target as { lock: hansa.Lock }).lock;
   const open = async (stream: hansa.Changes): Promise<Stream> => ({ stream, page: await stream.next() });
   switch (op) {
     case "get":
@@ -185,6 +191,8 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return on.put(...at(), args.get("value"), args.write(...row, "ttl_ms", "context"));
     case "delete":
       return on.delete(...at(), args.write(...row, "context"));
+    case "clear":
+      return on.clear(...at(), args.write(...row));
     case "cas":
       return on.cas(...at(), args.get("value"), args.write(...row, "if_absent", "if_etag", "if_value"));
     case "increment":
@@ -199,11 +207,26 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
     case "overlap":
       return on.overlap(...at(), args.get("other_key"), args.read("at_least"));
     case "scan":
-      return { rows: await on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "page_size")).toArray() };
+      return list("rows", on.scan(keyspace(), args.read("key", "sort_prefix", "key_prefix", "keys_only", ...range)));
     case "fields":
-      return { rows: await on.fields(...at(), args.read("sort", "page_size")).toArray() };
+      return list("rows", on.fields(...at(), args.read("sort", "keys_only", ...range)));
     case "members":
-      return { elements: await on.members(...at(), args.read(...row, "page_size")).toArray() };
+      return list("elements", on.members(...at(), args.read(...row, ...range)));
+    case "partition_keys":
+      return list("keys", on.partitionKeys(keyspace(), args.read("key_prefix", "page_size")));
+    case "lock":
+      try {
+        return { acquired: true, lock: await client.lock(...at(), args.options("lease_ms", "wait_ms", "owner")) };
+      } catch (error) {
+        if (error instanceof HansaError && error.reason === "CONDITION_FAILED") return { acquired: false };
+        throw error;
+      }
+    case "held":
+      return { held: lock().held, fence: lock().fence };
+    case "lost":
+      return lock().signal.aborted || event(lock().signal, "abort");
+    case "release":
+      return lock().release();
     case "session":
       return client.session(args.get("token"));
     case "resume":

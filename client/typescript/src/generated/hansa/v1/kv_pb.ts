@@ -21,7 +21,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hansa/v1/kv.proto.
  */
 export const file_hansa_v1_kv: GenFile = /*@__PURE__*/
-  fileDesc("ChFoYW5zYS92MS9rdi5wcm90bxIIaGFuc2EudjEiqAIKDlJlcXVlc3RPcHRpb25zEh4KBWxldmVsGAEgASgOMg8uaGFuc2EudjEuTGV2ZWwSFQoNc2Vzc2lvbl90b2tlbhgCIAEoDBInCgpyZXF1ZXN0X2lkGAMgASgLMhMuaGFuc2EudjEuUmVxdWVzdElkEhMKC2Fja19yZWdpb25zGAQgASgNEhMKC2RlYWRsaW5lX21zGAUgASgNEg0KBWVwb2NoGAYgASgEEhgKEG1heF9zdGFsZW5lc3NfbXMYByABKA0SHgoGd2lzaGVzGAggAygLMg4uaGFuc2EudjEuV2lzaBITCgt0cmFjZXBhcmVudBgJIAEoCRITCgt1bmxlc3NfZXRhZxgQIAEoDEoECAoQEFIJcmVzaWRlbmN5UghpZGVudGl0eSJTCgRXaXNoEh4KBWxldmVsGAEgASgOMg8uaGFuc2EudjEuTGV2ZWwSGAoQbWF4X3N0YWxlbmVzc19tcxgCIAEoDRIRCgl3aXRoaW5fbXMYAyABKA0iiAEKCVJlcXVlc3RJZBIPCgdzZXNzaW9uGAEgASgGEgsKA3NlcRgCIAEoDRISCgppc3N1ZWRfaGxjGAMgASgGEg8KB2F0dGVtcHQYBCABKA0SEgoKZmlyc3Rfbm9kZRgFIAEoCRIkCgtmaXJzdF9sZXZlbBgGIAEoDjIPLmhhbnNhLnYxLkxldmVsIpsBCgtSZXBseUhlYWRlchIeCgVsZXZlbBgBIAEoDjIPLmhhbnNhLnYxLkxldmVsEhUKDXNlc3Npb25fdG9rZW4YAiABKAwSIgoHcmVjZWlwdBgDIAEoCzIRLmhhbnNhLnYxLlJlY2VpcHQSEgoKc2VydmVyX2hsYxgEIAEoBhINCgVlcG9jaBgFIAEoBEoECAYQClIIaWRlbnRpdHki0AIKB1JlY2VpcHQSGQoMc3RhbGVuZXNzX21zGAEgASgESACIAQESEQoJc2VydmVkX2J5GAIgASgJEhEKCXNlcnZlZF9pbhgDIAEoCRIQCghyZXBsaWNhcxgEIAMoCRIPCgdyZWdpb25zGAUgAygJEhcKD2R1cmFibGVfcmVnaW9ucxgGIAMoCRIXCg93YW5fcm91bmRfdHJpcHMYByABKA0SEAoIYWJzb3JiZWQYCCABKAgSDgoGbWVyZ2VkGAkgASgIEhQKDGZvcndhcmRlZF90bxgKIAEoCRIcCgRwYXRoGAsgASgOMg4uaGFuc2EudjEuUGF0aBIRCgR3aXNoGAwgASgNSAGIAQESFQoNbWlzc2VkX3dpc2hlcxgNIAMoCUIPCg1fc3RhbGVuZXNzX21zQgcKBV93aXNoSgQIDhAPSgQIDxAQUglyZXNpZGVuY3kiUwoFRmllbGQSEgoIcmVnaXN0ZXIYASABKAxIABIRCgdjb3VudGVyGAIgASgMSAASDQoDc2V0GAMgASgMSAASDgoEZmxhZxgEIAEoDEgAQgQKAm9mIqYBCgpHZXRSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhQKB2VsZW1lbnQYBCABKAxIAIgBARIpCgdvcHRpb25zGAUgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSHgoFZmllbGQYBiABKAsyDy5oYW5zYS52MS5GaWVsZEIKCghfZWxlbWVudCK6AQoIR2V0UmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISDQoFZm91bmQYAiABKAgSDwoFdmFsdWUYAyABKAxIABIPCgV0b3RhbBgEIAEoEkgAEiYKCHNpYmxpbmdzGAcgASgLMhIuaGFuc2EudjEuU2libGluZ3NIABIMCgRldGFnGAUgASgMEhUKDWV4cGlyZXNfYXRfbXMYBiABKARCCQoHY29udGVudCIaCghTaWJsaW5ncxIOCgZ2YWx1ZXMYASADKAwi1gEKClB1dFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEgwKBHNvcnQYAyABKAwSDQoFdmFsdWUYBCABKAwSKQoHb3B0aW9ucxgFIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEg4KBnR0bF9tcxgGIAEoBBIUCgdjb250ZXh0GAggASgMSACIAQESHgoFZmllbGQYCSABKAsyDy5oYW5zYS52MS5GaWVsZEIKCghfY29udGV4dEoECAcQCFIJcmVzaWRlbmN5Ij8KCFB1dFJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwiqQEKDURlbGV0ZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEgwKBHNvcnQYAyABKAwSKQoHb3B0aW9ucxgEIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEhQKB2NvbnRleHQYBSABKAxIAIgBARIeCgVmaWVsZBgGIAEoCzIPLmhhbnNhLnYxLkZpZWxkQgoKCF9jb250ZXh0IkIKC0RlbGV0ZVJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwinwIKFENvbXBhcmVBbmRTZXRSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhcKDWV4cGVjdF9hYnNlbnQYBCABKAhIABIVCgtleHBlY3RfZXRhZxgFIAEoDEgAEhYKDGV4cGVjdF92YWx1ZRgGIAEoDEgAEhIKBXZhbHVlGAcgASgMSAGIAQESKQoHb3B0aW9ucxgIIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEg4KBnR0bF9tcxgJIAEoBBIeCgVmaWVsZBgLIAEoCzIPLmhhbnNhLnYxLkZpZWxkQggKBmV4cGVjdEIICgZfdmFsdWVKBAgKEAtSCXJlc2lkZW5jeSJJChJDb21wYXJlQW5kU2V0UmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISDAoEZXRhZxgCIAEoDCL2AQoNVXBkYXRlUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRILCgNrZXkYAiABKAwSDAoEc29ydBgDIAEoDBITCglpbmNyZW1lbnQYBCABKBJIABINCgNhZGQYBSABKAxIABIQCgZyZW1vdmUYBiABKAxIABIOCgR0dXJuGAsgASgISAASKQoHb3B0aW9ucxgHIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEh4KBWZpZWxkGAogASgLMg8uaGFuc2EudjEuRmllbGRCCAoGY2hhbmdlSgQICBAJSgQICRAKUgZ0dGxfbXNSCXJlc2lkZW5jeSJgCgtVcGRhdGVSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIMCgRldGFnGAIgASgMEhIKBXRvdGFsGAMgASgSSACIAQFCCAoGX3RvdGFsIvwBCg1BdG9taWNSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBInCgdjaGFuZ2VzGAMgAygLMhYuaGFuc2EudjEuQXRvbWljQ2hhbmdlEikKB29wdGlvbnMYBCABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIOCgZ0dGxfbXMYBSABKAQSLQoKY29uZGl0aW9ucxgHIAMoCzIZLmhhbnNhLnYxLkF0b21pY0NvbmRpdGlvbhIYCgtleHBlY3RfZXRhZxgIIAEoDEgAiAEBQg4KDF9leHBlY3RfZXRhZ0oECAYQB1IJcmVzaWRlbmN5IkwKD0F0b21pY0NvbmRpdGlvbhIMCgRzb3J0GAEgASgMEhAKBmFic2VudBgCIAEoCEgAEg8KBXZhbHVlGAMgASgMSABCCAoGZXhwZWN0In0KDEF0b21pY0NoYW5nZRIMCgRzb3J0GAEgASgMEg0KA3B1dBgCIAEoDEgAEhAKBmRlbGV0ZRgDIAEoCEgAEhMKCWluY3JlbWVudBgEIAEoEkgAEg0KA2FkZBgFIAEoDEgAEhAKBnJlbW92ZRgGIAEoDEgAQggKBmNoYW5nZSJCCgtBdG9taWNSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIMCgRldGFnGAIgASgMIrsBCgtTY2FuUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRILCgNrZXkYAiABKAwSEwoLc29ydF9wcmVmaXgYAyABKAwSEQoJcGFnZV9zaXplGAQgASgNEhIKCnBhZ2VfdG9rZW4YBSABKAwSKQoHb3B0aW9ucxgGIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEhIKCndob2xlX3NvcnQYByABKAgSEgoKa2V5X3ByZWZpeBgIIAEoDCKDAQoJU2NhblJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEh8KBHJvd3MYAiADKAsyES5oYW5zYS52MS5TY2FuUm93EhcKD25leHRfcGFnZV90b2tlbhgDIAEoDBIVCg1yZWFkX3Blcm1pbGxlGAQgASgNIuABCgdTY2FuUm93EgsKA2tleRgBIAEoDBIMCgRzb3J0GAIgASgMEhQKB2VsZW1lbnQYAyABKAxIAYgBARIPCgV2YWx1ZRgEIAEoDEgAEg8KBXRvdGFsGAUgASgSSAASJgoIc2libGluZ3MYCCABKAsyEi5oYW5zYS52MS5TaWJsaW5nc0gAEgwKBGV0YWcYBiABKAwSFQoNZXhwaXJlc19hdF9tcxgHIAEoBBIeCgVmaWVsZBgJIAEoCzIPLmhhbnNhLnYxLkZpZWxkQgkKB2NvbnRlbnRCCgoIX2VsZW1lbnQicAoPQmF0Y2hHZXRSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEiAKBGtleXMYAiADKAsyEi5oYW5zYS52MS5CYXRjaEtleRIpCgdvcHRpb25zGAMgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMiZwoIQmF0Y2hLZXkSCwoDa2V5GAEgASgMEgwKBHNvcnQYAiABKAwSFAoHZWxlbWVudBgDIAEoDEgAiAEBEh4KBWZpZWxkGAQgASgLMg8uaGFuc2EudjEuRmllbGRCCgoIX2VsZW1lbnQiWAoNQmF0Y2hHZXRSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIgCgRyb3dzGAIgAygLMhIuaGFuc2EudjEuQmF0Y2hSb3cikwEKCEJhdGNoUm93Eg0KBWZvdW5kGAEgASgIEg8KBXZhbHVlGAIgASgMSAASDwoFdG90YWwYAyABKBJIABImCghzaWJsaW5ncxgGIAEoCzISLmhhbnNhLnYxLlNpYmxpbmdzSAASDAoEZXRhZxgEIAEoDBIVCg1leHBpcmVzX2F0X21zGAUgASgEQgkKB2NvbnRlbnQirwEKDk1lbWJlcnNSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhEKCXBhZ2Vfc2l6ZRgEIAEoDRISCgpwYWdlX3Rva2VuGAUgASgMEikKB29wdGlvbnMYBiABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIeCgVmaWVsZBgHIAEoCzIPLmhhbnNhLnYxLkZpZWxkImAKDE1lbWJlcnNSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIQCghlbGVtZW50cxgCIAMoDBIXCg9uZXh0X3BhZ2VfdG9rZW4YAyABKAwivgIKDkNoYW5nZXNSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBITCgtzb3J0X3ByZWZpeBgDIAEoDBISCgprZXlfcHJlZml4GAQgASgMEhAKBmN1cnNvchgFIAEoCUgAEhEKB3RpbWVfbXMYBiABKARIABIOCgRyb3dzGAcgASgISAASFAoMY3VycmVudF9vbmx5GAggASgIEgwKBGVuZHMYCSABKAgSEQoJa2V5c19vbmx5GAogASgIEg0KBXNsaWNlGAsgASgNEg4KBnNsaWNlcxgMIAEoDRIPCgd3YWl0X21zGA0gASgNEikKB29wdGlvbnMYDiABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIVCg13aXRob3V0X3BhcnRzGA8gASgIQgYKBGZyb20itgEKDENoYW5nZXNSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIhCgdjaGFuZ2VzGAIgAygLMhAuaGFuc2EudjEuQ2hhbmdlEg4KBmN1cnNvchgDIAEoCRIMCgRtb3JlGAQgASgIEg0KBWFnYWluGAUgASgIEhEKCXdhaXRzX2ZvchgGIAMoCRIcCgRsb3N0GAcgAygLMg4uaGFuc2EudjEuTG9zdCLjAgoGQ2hhbmdlEiIKBGtpbmQYASABKA4yFC5oYW5zYS52MS5DaGFuZ2VLaW5kEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhQKB2VsZW1lbnQYBCABKAxIAYgBARIeCgVmaWVsZBgFIAEoCzIPLmhhbnNhLnYxLkZpZWxkEg8KBXZhbHVlGAYgASgMSAASDwoFdG90YWwYByABKBJIABImCghzaWJsaW5ncxgIIAEoCzISLmhhbnNhLnYxLlNpYmxpbmdzSAASIgoGYnVuZGxlGA8gASgLMhAuaGFuc2EudjEuQnVuZGxlSAASDAoEZXRhZxgJIAEoDBIPCgdjdXJyZW50GAogASgIEhUKDWV4cGlyZXNfYXRfbXMYCyABKAQSCwoDaGxjGAwgASgGEg4KBnJlZ2lvbhgNIAEoCUIJCgdjb250ZW50QgoKCF9lbGVtZW50SgQIDhAPUgZiZWZvcmUiNQoGQnVuZGxlEisKCXJlZ2lzdGVycxgBIAMoCzIYLmhhbnNhLnYxLkJ1bmRsZVJlZ2lzdGVyIi0KDkJ1bmRsZVJlZ2lzdGVyEgwKBHNvcnQYASABKAwSDQoFdmFsdWUYAiABKAwiNgoETG9zdBIOCgZyZWdpb24YASABKAkSDwoHZnJvbV9tcxgCIAEoBBINCgV0b19tcxgDIAEoBCKeAQoLUHVsbFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSEAoIY29uc3VtZXIYAiABKAkSCwoDbWF4GAMgASgNEg8KB3dhaXRfbXMYBCABKA0SEQoJYW5zd2VyX21zGAUgASgNEikKB29wdGlvbnMYBiABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIPCgdwdWxsX2lkGAcgASgEIloKCVB1bGxSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchImCgpkZWxpdmVyaWVzGAIgAygLMhIuaGFuc2EudjEuRGVsaXZlcnkiTQoIRGVsaXZlcnkSDgoGaGFuZGxlGAEgASgJEg8KB2F0dGVtcHQYAiABKA0SIAoGY2hhbmdlGAMgASgLMhAuaGFuc2EudjEuQ2hhbmdlIrIBCgpBY2tSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEhAKCGNvbnN1bWVyGAIgASgJEgwKBGRvbmUYAyADKAkSIAoGZmFpbGVkGAQgAygLMhAuaGFuc2EudjEuRmFpbGVkEikKB29wdGlvbnMYBSABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIQCghyZWxlYXNlZBgGIAMoCRITCgtjYW5jZWxfcHVsbBgHIAEoBCJJCgZGYWlsZWQSDgoGaGFuZGxlGAEgASgJEhUKCGFmdGVyX21zGAIgASgNSACIAQESCwoDd2h5GAMgASgJQgsKCV9hZnRlcl9tcyI/CghBY2tSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIMCgRsb3N0GAIgAygJIt8BChBDb25zdW1lcnNSZXF1ZXN0EgwKBG5hbWUYASABKAkSKAoGY3JlYXRlGAIgASgLMhYuaGFuc2EudjEuQ29uc3VtZXJTcGVjSAASEAoGcmV3aW5kGAMgASgISAASDwoFcmV0cnkYBCABKAhIABIQCgZkZWxldGUYBSABKAhIABIRCgd0aW1lX21zGAYgASgESAESDgoEcm93cxgHIAEoCEgBEikKB29wdGlvbnMYCCABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9uc0IICgZhY3Rpb25CBgoEZnJvbSK2AQoMQ29uc3VtZXJTcGVjEhAKCGtleXNwYWNlGAEgASgJEhIKCmtleV9wcmVmaXgYAiABKAwSFQoNd2l0aG91dF9wYXJ0cxgDIAEoCBIUCgxjdXJyZW50X29ubHkYBCABKAgSHgoFbGV2ZWwYBSABKA4yDy5oYW5zYS52MS5MZXZlbBIOCgZzbGljZXMYBiABKA0SDQoFdHJpZXMYByABKA0SFAoMZGVhZF9sZXR0ZXJzGAggASgJImQKDkNvbnN1bWVyc1JlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEisKCWNvbnN1bWVycxgCIAMoCzIYLmhhbnNhLnYxLkNvbnN1bWVyU3RhdHVzIm0KDkNvbnN1bWVyU3RhdHVzEgwKBG5hbWUYASABKAkSJAoEc3BlYxgCIAEoCzIWLmhhbnNhLnYxLkNvbnN1bWVyU3BlYxInCgZzbGljZXMYAyADKAsyFy5oYW5zYS52MS5Db25zdW1lclNsaWNlIl0KDUNvbnN1bWVyU2xpY2USDAoEbm9kZRgBIAEoCRIOCgZsYWdfbXMYAiABKAQSDwoHZmFpbGluZxgDIAEoDRIMCgRkZWFkGAQgASgEEg8KB3Ryb3VibGUYBSABKAkifwoOT3ZlcmxhcFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEhEKCW90aGVyX2tleRgDIAEoDBIQCghhdF9sZWFzdBgEIAEoDRIpCgdvcHRpb25zGAUgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMiRQoMT3ZlcmxhcFJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEg4KBmNvbW1vbhgCIAEoBCKwBQoLUGlwZVJlcXVlc3QSCgoCaWQYASABKAQSIwoDZ2V0GAIgASgLMhQuaGFuc2EudjEuR2V0UmVxdWVzdEgAEiMKA3B1dBgDIAEoCzIULmhhbnNhLnYxLlB1dFJlcXVlc3RIABIpCgZkZWxldGUYBCABKAsyFy5oYW5zYS52MS5EZWxldGVSZXF1ZXN0SAASOQoPY29tcGFyZV9hbmRfc2V0GAUgASgLMh4uaGFuc2EudjEuQ29tcGFyZUFuZFNldFJlcXVlc3RIABIpCgZ1cGRhdGUYBiABKAsyFy5oYW5zYS52MS5VcGRhdGVSZXF1ZXN0SAASJQoEc2NhbhgHIAEoCzIVLmhhbnNhLnYxLlNjYW5SZXF1ZXN0SAASLgoJYmF0Y2hfZ2V0GAggASgLMhkuaGFuc2EudjEuQmF0Y2hHZXRSZXF1ZXN0SAASKwoHbWVtYmVycxgJIAEoCzIYLmhhbnNhLnYxLk1lbWJlcnNSZXF1ZXN0SAASKwoHY2hhbmdlcxgKIAEoCzIYLmhhbnNhLnYxLkNoYW5nZXNSZXF1ZXN0SAASJQoEcHVsbBgLIAEoCzIVLmhhbnNhLnYxLlB1bGxSZXF1ZXN0SAASIwoDYWNrGAwgASgLMhQuaGFuc2EudjEuQWNrUmVxdWVzdEgAEi8KCWNvbnN1bWVycxgNIAEoCzIaLmhhbnNhLnYxLkNvbnN1bWVyc1JlcXVlc3RIABIrCgdvdmVybGFwGA4gASgLMhguaGFuc2EudjEuT3ZlcmxhcFJlcXVlc3RIABIpCgZhdG9taWMYFCABKAsyFy5oYW5zYS52MS5BdG9taWNSZXF1ZXN0SAASDgoGY2FuY2VsGA8gASgIEgwKBHBpbmcYECABKAhCBgoEYm9keUoECBEQFFIIaWRlbnRpdHkiuAUKCVBpcGVSZXBseRIKCgJpZBgBIAEoBBIgCgVoZWxsbxgCIAEoCzIPLmhhbnNhLnYxLkhlbGxvSAASIAoFZXJyb3IYAyABKAsyDy5oYW5zYS52MS5FcnJvckgAEiEKA2dldBgEIAEoCzISLmhhbnNhLnYxLkdldFJlcGx5SAASIQoDcHV0GAUgASgLMhIuaGFuc2EudjEuUHV0UmVwbHlIABInCgZkZWxldGUYBiABKAsyFS5oYW5zYS52MS5EZWxldGVSZXBseUgAEjcKD2NvbXBhcmVfYW5kX3NldBgHIAEoCzIcLmhhbnNhLnYxLkNvbXBhcmVBbmRTZXRSZXBseUgAEicKBnVwZGF0ZRgIIAEoCzIVLmhhbnNhLnYxLlVwZGF0ZVJlcGx5SAASIwoEc2NhbhgJIAEoCzITLmhhbnNhLnYxLlNjYW5SZXBseUgAEiwKCWJhdGNoX2dldBgKIAEoCzIXLmhhbnNhLnYxLkJhdGNoR2V0UmVwbHlIABIpCgdtZW1iZXJzGAsgASgLMhYuaGFuc2EudjEuTWVtYmVyc1JlcGx5SAASKQoHY2hhbmdlcxgMIAEoCzIWLmhhbnNhLnYxLkNoYW5nZXNSZXBseUgAEiMKBHB1bGwYDSABKAsyEy5oYW5zYS52MS5QdWxsUmVwbHlIABIhCgNhY2sYDiABKAsyEi5oYW5zYS52MS5BY2tSZXBseUgAEi0KCWNvbnN1bWVycxgPIAEoCzIYLmhhbnNhLnYxLkNvbnN1bWVyc1JlcGx5SAASKQoHb3ZlcmxhcBgQIAEoCzIWLmhhbnNhLnYxLk92ZXJsYXBSZXBseUgAEicKBmF0b21pYxgUIAEoCzIVLmhhbnNhLnYxLkF0b21pY1JlcGx5SABCBgoEYm9keUoECBEQFFIIaWRlbnRpdHki5wEKBUhlbGxvEhIKCmNsdXN0ZXJfaWQYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZyZWdpb24YAyABKAkSDQoFZXBvY2gYBCABKAQSEgoKc2VydmVyX2hsYxgFIAEoBhIPCgd2ZXJzaW9uGAYgASgJEhUKDWluX2ZsaWdodF9tYXgYByABKA0SHQoFaG9tZXMYCiADKAsyDi5oYW5zYS52MS5Ib21lEhMKC3dhaXRpbmdfbWF4GAsgASgNEhcKD3N1cHBvcnRzX2NhbmNlbBgMIAEoCEoECAgQCUoECAkQClIIaWRlbnRpdHkiOQoESG9tZRIQCghrZXlzcGFjZRgBIAEoCRIOCgZwcmVmaXgYAiABKAwSDwoHcmVnaW9ucxgDIAMoCSLLAQoFRXJyb3ISDAoEY29kZRgBIAEoBRIOCgZyZWFzb24YAiABKAkSIgoHYXBwbGllZBgDIAEoDjIRLmhhbnNhLnYxLkFwcGxpZWQSDwoHbWVzc2FnZRgEIAEoCRIMCgRldGFnGAUgASgMEhYKDnJldHJ5X2FmdGVyX21zGAYgASgNEhUKDXNlc3Npb25fdG9rZW4YByABKAwSDQoFZmllbGQYCCABKAkSEgoKc2VydmVyX2hsYxgJIAEoBhIPCgdyZWdpb25zGAogAygJKosBCgRQYXRoEhQKEFBBVEhfVU5TUEVDSUZJRUQQABIPCgtQQVRIX1BST1ZFThABEg8KC1BBVEhfSEVMUEVEEAISEgoOUEFUSF9ERUxFR0FURUQQAxIRCg1QQVRIX1BSRVBBUkVEEAQSEQoNUEFUSF9DT01CSU5FRBAFEhEKDVBBVEhfUkVQRUFURUQQBiqLAQoFTGV2ZWwSFQoRTEVWRUxfVU5TUEVDSUZJRUQQABISCg5MRVZFTF9FVkVOVFVBTBABEhEKDUxFVkVMX1NFU1NJT04QAhIQCgxMRVZFTF9TVFJPTkcQAxIRCg1MRVZFTF9CT1VOREVEEAQSDQoJTEVWRUxfU0xBEAUSEAoMTEVWRUxfU1RBQkxFEAYqRQoHQXBwbGllZBIXChNBUFBMSUVEX1VOU1BFQ0lGSUVEEAASDgoKQVBQTElFRF9OTxABEhEKDUFQUExJRURfTUFZQkUQAiqAAQoKQ2hhbmdlS2luZBIbChdDSEFOR0VfS0lORF9VTlNQRUNJRklFRBAAEhMKD0NIQU5HRV9LSU5EX1BVVBABEhYKEkNIQU5HRV9LSU5EX0RFTEVURRACEhMKD0NIQU5HRV9LSU5EX0VORBADEhMKD0NIQU5HRV9LSU5EX1JPVxAEMjwKAkt2EjYKBFBpcGUSFS5oYW5zYS52MS5QaXBlUmVxdWVzdBoTLmhhbnNhLnYxLlBpcGVSZXBseSgBMAFiBnByb3RvMw");
+  fileDesc("ChFoYW5zYS92MS9rdi5wcm90bxIIaGFuc2EudjEiqAIKDlJlcXVlc3RPcHRpb25zEh4KBWxldmVsGAEgASgOMg8uaGFuc2EudjEuTGV2ZWwSFQoNc2Vzc2lvbl90b2tlbhgCIAEoDBInCgpyZXF1ZXN0X2lkGAMgASgLMhMuaGFuc2EudjEuUmVxdWVzdElkEhMKC2Fja19yZWdpb25zGAQgASgNEhMKC2RlYWRsaW5lX21zGAUgASgNEg0KBWVwb2NoGAYgASgEEhgKEG1heF9zdGFsZW5lc3NfbXMYByABKA0SHgoGd2lzaGVzGAggAygLMg4uaGFuc2EudjEuV2lzaBITCgt0cmFjZXBhcmVudBgJIAEoCRITCgt1bmxlc3NfZXRhZxgQIAEoDEoECAoQEFIJcmVzaWRlbmN5UghpZGVudGl0eSJTCgRXaXNoEh4KBWxldmVsGAEgASgOMg8uaGFuc2EudjEuTGV2ZWwSGAoQbWF4X3N0YWxlbmVzc19tcxgCIAEoDRIRCgl3aXRoaW5fbXMYAyABKA0iiAEKCVJlcXVlc3RJZBIPCgdzZXNzaW9uGAEgASgGEgsKA3NlcRgCIAEoDRISCgppc3N1ZWRfaGxjGAMgASgGEg8KB2F0dGVtcHQYBCABKA0SEgoKZmlyc3Rfbm9kZRgFIAEoCRIkCgtmaXJzdF9sZXZlbBgGIAEoDjIPLmhhbnNhLnYxLkxldmVsIqoBCgtSZXBseUhlYWRlchIeCgVsZXZlbBgBIAEoDjIPLmhhbnNhLnYxLkxldmVsEhUKDXNlc3Npb25fdG9rZW4YAiABKAwSIgoHcmVjZWlwdBgDIAEoCzIRLmhhbnNhLnYxLlJlY2VpcHQSEgoKc2VydmVyX2hsYxgEIAEoBhINCgVlcG9jaBgFIAEoBBINCgVmZW5jZRgKIAEoBEoECAYQClIIaWRlbnRpdHki0AIKB1JlY2VpcHQSGQoMc3RhbGVuZXNzX21zGAEgASgESACIAQESEQoJc2VydmVkX2J5GAIgASgJEhEKCXNlcnZlZF9pbhgDIAEoCRIQCghyZXBsaWNhcxgEIAMoCRIPCgdyZWdpb25zGAUgAygJEhcKD2R1cmFibGVfcmVnaW9ucxgGIAMoCRIXCg93YW5fcm91bmRfdHJpcHMYByABKA0SEAoIYWJzb3JiZWQYCCABKAgSDgoGbWVyZ2VkGAkgASgIEhQKDGZvcndhcmRlZF90bxgKIAEoCRIcCgRwYXRoGAsgASgOMg4uaGFuc2EudjEuUGF0aBIRCgR3aXNoGAwgASgNSAGIAQESFQoNbWlzc2VkX3dpc2hlcxgNIAMoCUIPCg1fc3RhbGVuZXNzX21zQgcKBV93aXNoSgQIDhAPSgQIDxAQUglyZXNpZGVuY3kiUwoFRmllbGQSEgoIcmVnaXN0ZXIYASABKAxIABIRCgdjb3VudGVyGAIgASgMSAASDQoDc2V0GAMgASgMSAASDgoEZmxhZxgEIAEoDEgAQgQKAm9mIqYBCgpHZXRSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhQKB2VsZW1lbnQYBCABKAxIAIgBARIpCgdvcHRpb25zGAUgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSHgoFZmllbGQYBiABKAsyDy5oYW5zYS52MS5GaWVsZEIKCghfZWxlbWVudCK6AQoIR2V0UmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISDQoFZm91bmQYAiABKAgSDwoFdmFsdWUYAyABKAxIABIPCgV0b3RhbBgEIAEoEkgAEiYKCHNpYmxpbmdzGAcgASgLMhIuaGFuc2EudjEuU2libGluZ3NIABIMCgRldGFnGAUgASgMEhUKDWV4cGlyZXNfYXRfbXMYBiABKARCCQoHY29udGVudCIaCghTaWJsaW5ncxIOCgZ2YWx1ZXMYASADKAwi1gEKClB1dFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEgwKBHNvcnQYAyABKAwSDQoFdmFsdWUYBCABKAwSKQoHb3B0aW9ucxgFIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEg4KBnR0bF9tcxgGIAEoBBIUCgdjb250ZXh0GAggASgMSACIAQESHgoFZmllbGQYCSABKAsyDy5oYW5zYS52MS5GaWVsZEIKCghfY29udGV4dEoECAcQCFIJcmVzaWRlbmN5Ij8KCFB1dFJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwiqQEKDURlbGV0ZVJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEgwKBHNvcnQYAyABKAwSKQoHb3B0aW9ucxgEIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEhQKB2NvbnRleHQYBSABKAxIAIgBARIeCgVmaWVsZBgGIAEoCzIPLmhhbnNhLnYxLkZpZWxkQgoKCF9jb250ZXh0IkIKC0RlbGV0ZVJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwiqAEKDENsZWFyUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRILCgNrZXkYAiABKAwSEQoEc29ydBgDIAEoDEgAiAEBEh4KBWZpZWxkGAQgASgLMg8uaGFuc2EudjEuRmllbGQSEgoKcGFnZV90b2tlbhgFIAEoDBIpCgdvcHRpb25zGAYgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnNCBwoFX3NvcnQiXQoKQ2xlYXJSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIPCgdkZWxldGVkGAIgASgEEhcKD25leHRfcGFnZV90b2tlbhgDIAEoDCKfAgoUQ29tcGFyZUFuZFNldFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEgwKBHNvcnQYAyABKAwSFwoNZXhwZWN0X2Fic2VudBgEIAEoCEgAEhUKC2V4cGVjdF9ldGFnGAUgASgMSAASFgoMZXhwZWN0X3ZhbHVlGAYgASgMSAASEgoFdmFsdWUYByABKAxIAYgBARIpCgdvcHRpb25zGAggASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSDgoGdHRsX21zGAkgASgEEh4KBWZpZWxkGAsgASgLMg8uaGFuc2EudjEuRmllbGRCCAoGZXhwZWN0QggKBl92YWx1ZUoECAoQC1IJcmVzaWRlbmN5IkkKEkNvbXBhcmVBbmRTZXRSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIMCgRldGFnGAIgASgMIvYBCg1VcGRhdGVSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhMKCWluY3JlbWVudBgEIAEoEkgAEg0KA2FkZBgFIAEoDEgAEhAKBnJlbW92ZRgGIAEoDEgAEg4KBHR1cm4YCyABKAhIABIpCgdvcHRpb25zGAcgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSHgoFZmllbGQYCiABKAsyDy5oYW5zYS52MS5GaWVsZEIICgZjaGFuZ2VKBAgIEAlKBAgJEApSBnR0bF9tc1IJcmVzaWRlbmN5ImAKC1VwZGF0ZVJlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwSEgoFdG90YWwYAyABKBJIAIgBAUIICgZfdG90YWwi/AEKDUF0b21pY1JlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSCwoDa2V5GAIgASgMEicKB2NoYW5nZXMYAyADKAsyFi5oYW5zYS52MS5BdG9taWNDaGFuZ2USKQoHb3B0aW9ucxgEIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEg4KBnR0bF9tcxgFIAEoBBItCgpjb25kaXRpb25zGAcgAygLMhkuaGFuc2EudjEuQXRvbWljQ29uZGl0aW9uEhgKC2V4cGVjdF9ldGFnGAggASgMSACIAQFCDgoMX2V4cGVjdF9ldGFnSgQIBhAHUglyZXNpZGVuY3kiTAoPQXRvbWljQ29uZGl0aW9uEgwKBHNvcnQYASABKAwSEAoGYWJzZW50GAIgASgISAASDwoFdmFsdWUYAyABKAxIAEIICgZleHBlY3QifQoMQXRvbWljQ2hhbmdlEgwKBHNvcnQYASABKAwSDQoDcHV0GAIgASgMSAASEAoGZGVsZXRlGAMgASgISAASEwoJaW5jcmVtZW50GAQgASgSSAASDQoDYWRkGAUgASgMSAASEAoGcmVtb3ZlGAYgASgMSABCCAoGY2hhbmdlIkIKC0F0b21pY1JlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGV0YWcYAiABKAwi2wEKC1NjYW5SZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBITCgtzb3J0X3ByZWZpeBgDIAEoDBIRCglwYWdlX3NpemUYBCABKA0SEgoKcGFnZV90b2tlbhgFIAEoDBIpCgdvcHRpb25zGAYgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSEgoKd2hvbGVfc29ydBgHIAEoCBISCgprZXlfcHJlZml4GAggASgMEh4KBXJhbmdlGAkgASgLMg8uaGFuc2EudjEuUmFuZ2UinQEKBVJhbmdlEg0KA2d0ZRgBIAEoDEgAEgwKAmd0GAIgASgMSAASDQoDbHRlGAMgASgMSAESDAoCbHQYBCABKAxIARISCgpkZXNjZW5kaW5nGAUgASgIEg0KBWxpbWl0GAYgASgEEiUKBnNlbGVjdBgHIAEoDjIVLmhhbnNhLnYxLlJhbmdlU2VsZWN0QgcKBWxvd2VyQgcKBXVwcGVyIrgBCglTY2FuUmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISHwoEcm93cxgCIAMoCzIRLmhhbnNhLnYxLlNjYW5Sb3cSFwoPbmV4dF9wYWdlX3Rva2VuGAMgASgMEhUKDXJlYWRfcGVybWlsbGUYBCABKA0SFQoNcmFuZ2VfYXBwbGllZBgFIAEoCBISCgVjb3VudBgGIAEoBEgAiAEBQggKBl9jb3VudCLgAQoHU2NhblJvdxILCgNrZXkYASABKAwSDAoEc29ydBgCIAEoDBIUCgdlbGVtZW50GAMgASgMSAGIAQESDwoFdmFsdWUYBCABKAxIABIPCgV0b3RhbBgFIAEoEkgAEiYKCHNpYmxpbmdzGAggASgLMhIuaGFuc2EudjEuU2libGluZ3NIABIMCgRldGFnGAYgASgMEhUKDWV4cGlyZXNfYXRfbXMYByABKAQSHgoFZmllbGQYCSABKAsyDy5oYW5zYS52MS5GaWVsZEIJCgdjb250ZW50QgoKCF9lbGVtZW50InAKD0JhdGNoR2V0UmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRIgCgRrZXlzGAIgAygLMhIuaGFuc2EudjEuQmF0Y2hLZXkSKQoHb3B0aW9ucxgDIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zImcKCEJhdGNoS2V5EgsKA2tleRgBIAEoDBIMCgRzb3J0GAIgASgMEhQKB2VsZW1lbnQYAyABKAxIAIgBARIeCgVmaWVsZBgEIAEoCzIPLmhhbnNhLnYxLkZpZWxkQgoKCF9lbGVtZW50IlgKDUJhdGNoR2V0UmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISIAoEcm93cxgCIAMoCzISLmhhbnNhLnYxLkJhdGNoUm93IqIBCghCYXRjaFJvdxINCgVmb3VuZBgBIAEoCBIPCgV2YWx1ZRgCIAEoDEgAEg8KBXRvdGFsGAMgASgSSAASJgoIc2libGluZ3MYBiABKAsyEi5oYW5zYS52MS5TaWJsaW5nc0gAEgwKBGV0YWcYBCABKAwSFQoNZXhwaXJlc19hdF9tcxgFIAEoBBINCgVmZW5jZRgHIAEoBEIJCgdjb250ZW50Is8BCg5NZW1iZXJzUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRILCgNrZXkYAiABKAwSDAoEc29ydBgDIAEoDBIRCglwYWdlX3NpemUYBCABKA0SEgoKcGFnZV90b2tlbhgFIAEoDBIpCgdvcHRpb25zGAYgASgLMhguaGFuc2EudjEuUmVxdWVzdE9wdGlvbnMSHgoFZmllbGQYByABKAsyDy5oYW5zYS52MS5GaWVsZBIeCgVyYW5nZRgIIAEoCzIPLmhhbnNhLnYxLlJhbmdlIpUBCgxNZW1iZXJzUmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISEAoIZWxlbWVudHMYAiADKAwSFwoPbmV4dF9wYWdlX3Rva2VuGAMgASgMEhUKDXJhbmdlX2FwcGxpZWQYBCABKAgSEgoFY291bnQYBSABKARIAIgBAUIICgZfY291bnQivgIKDkNoYW5nZXNSZXF1ZXN0EhAKCGtleXNwYWNlGAEgASgJEgsKA2tleRgCIAEoDBITCgtzb3J0X3ByZWZpeBgDIAEoDBISCgprZXlfcHJlZml4GAQgASgMEhAKBmN1cnNvchgFIAEoCUgAEhEKB3RpbWVfbXMYBiABKARIABIOCgRyb3dzGAcgASgISAASFAoMY3VycmVudF9vbmx5GAggASgIEgwKBGVuZHMYCSABKAgSEQoJa2V5c19vbmx5GAogASgIEg0KBXNsaWNlGAsgASgNEg4KBnNsaWNlcxgMIAEoDRIPCgd3YWl0X21zGA0gASgNEikKB29wdGlvbnMYDiABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIVCg13aXRob3V0X3BhcnRzGA8gASgIQgYKBGZyb20itgEKDENoYW5nZXNSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchIhCgdjaGFuZ2VzGAIgAygLMhAuaGFuc2EudjEuQ2hhbmdlEg4KBmN1cnNvchgDIAEoCRIMCgRtb3JlGAQgASgIEg0KBWFnYWluGAUgASgIEhEKCXdhaXRzX2ZvchgGIAMoCRIcCgRsb3N0GAcgAygLMg4uaGFuc2EudjEuTG9zdCLjAgoGQ2hhbmdlEiIKBGtpbmQYASABKA4yFC5oYW5zYS52MS5DaGFuZ2VLaW5kEgsKA2tleRgCIAEoDBIMCgRzb3J0GAMgASgMEhQKB2VsZW1lbnQYBCABKAxIAYgBARIeCgVmaWVsZBgFIAEoCzIPLmhhbnNhLnYxLkZpZWxkEg8KBXZhbHVlGAYgASgMSAASDwoFdG90YWwYByABKBJIABImCghzaWJsaW5ncxgIIAEoCzISLmhhbnNhLnYxLlNpYmxpbmdzSAASIgoGYnVuZGxlGA8gASgLMhAuaGFuc2EudjEuQnVuZGxlSAASDAoEZXRhZxgJIAEoDBIPCgdjdXJyZW50GAogASgIEhUKDWV4cGlyZXNfYXRfbXMYCyABKAQSCwoDaGxjGAwgASgGEg4KBnJlZ2lvbhgNIAEoCUIJCgdjb250ZW50QgoKCF9lbGVtZW50SgQIDhAPUgZiZWZvcmUiNQoGQnVuZGxlEisKCXJlZ2lzdGVycxgBIAMoCzIYLmhhbnNhLnYxLkJ1bmRsZVJlZ2lzdGVyIi0KDkJ1bmRsZVJlZ2lzdGVyEgwKBHNvcnQYASABKAwSDQoFdmFsdWUYAiABKAwiNgoETG9zdBIOCgZyZWdpb24YASABKAkSDwoHZnJvbV9tcxgCIAEoBBINCgV0b19tcxgDIAEoBCKzAQoLUHVsbFJlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSEAoIY29uc3VtZXIYAiABKAkSCwoDbWF4GAMgASgNEg8KB3dhaXRfbXMYBCABKA0SEQoJYW5zd2VyX21zGAUgASgNEikKB29wdGlvbnMYBiABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucxIPCgdwdWxsX2lkGAcgASgEEhMKC21heF9wZXJfa2V5GAggASgNIm4KCVB1bGxSZXBseRIlCgZoZWFkZXIYASABKAsyFS5oYW5zYS52MS5SZXBseUhlYWRlchImCgpkZWxpdmVyaWVzGAIgAygLMhIuaGFuc2EudjEuRGVsaXZlcnkSEgoKZ2VuZXJhdGlvbhgDIAEoBCJNCghEZWxpdmVyeRIOCgZoYW5kbGUYASABKAkSDwoHYXR0ZW1wdBgCIAEoDRIgCgZjaGFuZ2UYAyABKAsyEC5oYW5zYS52MS5DaGFuZ2UisgEKCkFja1JlcXVlc3QSEAoIa2V5c3BhY2UYASABKAkSEAoIY29uc3VtZXIYAiABKAkSDAoEZG9uZRgDIAMoCRIgCgZmYWlsZWQYBCADKAsyEC5oYW5zYS52MS5GYWlsZWQSKQoHb3B0aW9ucxgFIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zEhAKCHJlbGVhc2VkGAYgAygJEhMKC2NhbmNlbF9wdWxsGAcgASgEIkkKBkZhaWxlZBIOCgZoYW5kbGUYASABKAkSFQoIYWZ0ZXJfbXMYAiABKA1IAIgBARILCgN3aHkYAyABKAlCCwoJX2FmdGVyX21zIj8KCEFja1JlcGx5EiUKBmhlYWRlchgBIAEoCzIVLmhhbnNhLnYxLlJlcGx5SGVhZGVyEgwKBGxvc3QYAiADKAki3wEKEENvbnN1bWVyc1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIoCgZjcmVhdGUYAiABKAsyFi5oYW5zYS52MS5Db25zdW1lclNwZWNIABIQCgZyZXdpbmQYAyABKAhIABIPCgVyZXRyeRgEIAEoCEgAEhAKBmRlbGV0ZRgFIAEoCEgAEhEKB3RpbWVfbXMYBiABKARIARIOCgRyb3dzGAcgASgISAESKQoHb3B0aW9ucxgIIAEoCzIYLmhhbnNhLnYxLlJlcXVlc3RPcHRpb25zQggKBmFjdGlvbkIGCgRmcm9tIrYBCgxDb25zdW1lclNwZWMSEAoIa2V5c3BhY2UYASABKAkSEgoKa2V5X3ByZWZpeBgCIAEoDBIVCg13aXRob3V0X3BhcnRzGAMgASgIEhQKDGN1cnJlbnRfb25seRgEIAEoCBIeCgVsZXZlbBgFIAEoDjIPLmhhbnNhLnYxLkxldmVsEg4KBnNsaWNlcxgGIAEoDRINCgV0cmllcxgHIAEoDRIUCgxkZWFkX2xldHRlcnMYCCABKAkiZAoOQ29uc3VtZXJzUmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISKwoJY29uc3VtZXJzGAIgAygLMhguaGFuc2EudjEuQ29uc3VtZXJTdGF0dXMibQoOQ29uc3VtZXJTdGF0dXMSDAoEbmFtZRgBIAEoCRIkCgRzcGVjGAIgASgLMhYuaGFuc2EudjEuQ29uc3VtZXJTcGVjEicKBnNsaWNlcxgDIAMoCzIXLmhhbnNhLnYxLkNvbnN1bWVyU2xpY2UiXQoNQ29uc3VtZXJTbGljZRIMCgRub2RlGAEgASgJEg4KBmxhZ19tcxgCIAEoBBIPCgdmYWlsaW5nGAMgASgNEgwKBGRlYWQYBCABKAQSDwoHdHJvdWJsZRgFIAEoCSJ/Cg5PdmVybGFwUmVxdWVzdBIQCghrZXlzcGFjZRgBIAEoCRILCgNrZXkYAiABKAwSEQoJb3RoZXJfa2V5GAMgASgMEhAKCGF0X2xlYXN0GAQgASgNEikKB29wdGlvbnMYBSABKAsyGC5oYW5zYS52MS5SZXF1ZXN0T3B0aW9ucyJFCgxPdmVybGFwUmVwbHkSJQoGaGVhZGVyGAEgASgLMhUuaGFuc2EudjEuUmVwbHlIZWFkZXISDgoGY29tbW9uGAIgASgEItkFCgtQaXBlUmVxdWVzdBIKCgJpZBgBIAEoBBIjCgNnZXQYAiABKAsyFC5oYW5zYS52MS5HZXRSZXF1ZXN0SAASIwoDcHV0GAMgASgLMhQuaGFuc2EudjEuUHV0UmVxdWVzdEgAEikKBmRlbGV0ZRgEIAEoCzIXLmhhbnNhLnYxLkRlbGV0ZVJlcXVlc3RIABI5Cg9jb21wYXJlX2FuZF9zZXQYBSABKAsyHi5oYW5zYS52MS5Db21wYXJlQW5kU2V0UmVxdWVzdEgAEikKBnVwZGF0ZRgGIAEoCzIXLmhhbnNhLnYxLlVwZGF0ZVJlcXVlc3RIABIlCgRzY2FuGAcgASgLMhUuaGFuc2EudjEuU2NhblJlcXVlc3RIABIuCgliYXRjaF9nZXQYCCABKAsyGS5oYW5zYS52MS5CYXRjaEdldFJlcXVlc3RIABIrCgdtZW1iZXJzGAkgASgLMhguaGFuc2EudjEuTWVtYmVyc1JlcXVlc3RIABIrCgdjaGFuZ2VzGAogASgLMhguaGFuc2EudjEuQ2hhbmdlc1JlcXVlc3RIABIlCgRwdWxsGAsgASgLMhUuaGFuc2EudjEuUHVsbFJlcXVlc3RIABIjCgNhY2sYDCABKAsyFC5oYW5zYS52MS5BY2tSZXF1ZXN0SAASLwoJY29uc3VtZXJzGA0gASgLMhouaGFuc2EudjEuQ29uc3VtZXJzUmVxdWVzdEgAEisKB292ZXJsYXAYDiABKAsyGC5oYW5zYS52MS5PdmVybGFwUmVxdWVzdEgAEikKBmF0b21pYxgUIAEoCzIXLmhhbnNhLnYxLkF0b21pY1JlcXVlc3RIABInCgVjbGVhchgVIAEoCzIWLmhhbnNhLnYxLkNsZWFyUmVxdWVzdEgAEg4KBmNhbmNlbBgPIAEoCBIMCgRwaW5nGBAgASgIQgYKBGJvZHlKBAgREBRSCGlkZW50aXR5It8FCglQaXBlUmVwbHkSCgoCaWQYASABKAQSIAoFaGVsbG8YAiABKAsyDy5oYW5zYS52MS5IZWxsb0gAEiAKBWVycm9yGAMgASgLMg8uaGFuc2EudjEuRXJyb3JIABIhCgNnZXQYBCABKAsyEi5oYW5zYS52MS5HZXRSZXBseUgAEiEKA3B1dBgFIAEoCzISLmhhbnNhLnYxLlB1dFJlcGx5SAASJwoGZGVsZXRlGAYgASgLMhUuaGFuc2EudjEuRGVsZXRlUmVwbHlIABI3Cg9jb21wYXJlX2FuZF9zZXQYByABKAsyHC5oYW5zYS52MS5Db21wYXJlQW5kU2V0UmVwbHlIABInCgZ1cGRhdGUYCCABKAsyFS5oYW5zYS52MS5VcGRhdGVSZXBseUgAEiMKBHNjYW4YCSABKAsyEy5oYW5zYS52MS5TY2FuUmVwbHlIABIsCgliYXRjaF9nZXQYCiABKAsyFy5oYW5zYS52MS5CYXRjaEdldFJlcGx5SAASKQoHbWVtYmVycxgLIAEoCzIWLmhhbnNhLnYxLk1lbWJlcnNSZXBseUgAEikKB2NoYW5nZXMYDCABKAsyFi5oYW5zYS52MS5DaGFuZ2VzUmVwbHlIABIjCgRwdWxsGA0gASgLMhMuaGFuc2EudjEuUHVsbFJlcGx5SAASIQoDYWNrGA4gASgLMhIuaGFuc2EudjEuQWNrUmVwbHlIABItCgljb25zdW1lcnMYDyABKAsyGC5oYW5zYS52MS5Db25zdW1lcnNSZXBseUgAEikKB292ZXJsYXAYECABKAsyFi5oYW5zYS52MS5PdmVybGFwUmVwbHlIABInCgZhdG9taWMYFCABKAsyFS5oYW5zYS52MS5BdG9taWNSZXBseUgAEiUKBWNsZWFyGBUgASgLMhQuaGFuc2EudjEuQ2xlYXJSZXBseUgAQgYKBGJvZHlKBAgREBRSCGlkZW50aXR5IucBCgVIZWxsbxISCgpjbHVzdGVyX2lkGAEgASgJEgwKBG5vZGUYAiABKAkSDgoGcmVnaW9uGAMgASgJEg0KBWVwb2NoGAQgASgEEhIKCnNlcnZlcl9obGMYBSABKAYSDwoHdmVyc2lvbhgGIAEoCRIVCg1pbl9mbGlnaHRfbWF4GAcgASgNEh0KBWhvbWVzGAogAygLMg4uaGFuc2EudjEuSG9tZRITCgt3YWl0aW5nX21heBgLIAEoDRIXCg9zdXBwb3J0c19jYW5jZWwYDCABKAhKBAgIEAlKBAgJEApSCGlkZW50aXR5IjkKBEhvbWUSEAoIa2V5c3BhY2UYASABKAkSDgoGcHJlZml4GAIgASgMEg8KB3JlZ2lvbnMYAyADKAki8AEKBUVycm9yEgwKBGNvZGUYASABKAUSDgoGcmVhc29uGAIgASgJEiIKB2FwcGxpZWQYAyABKA4yES5oYW5zYS52MS5BcHBsaWVkEg8KB21lc3NhZ2UYBCABKAkSDAoEZXRhZxgFIAEoDBIWCg5yZXRyeV9hZnRlcl9tcxgGIAEoDRIVCg1zZXNzaW9uX3Rva2VuGAcgASgMEg0KBWZpZWxkGAggASgJEhIKCnNlcnZlcl9obGMYCSABKAYSDwoHcmVnaW9ucxgKIAMoCRIjCgdjdXJyZW50GAsgASgLMhIuaGFuc2EudjEuQmF0Y2hSb3cqiwEKBFBhdGgSFAoQUEFUSF9VTlNQRUNJRklFRBAAEg8KC1BBVEhfUFJPVkVOEAESDwoLUEFUSF9IRUxQRUQQAhISCg5QQVRIX0RFTEVHQVRFRBADEhEKDVBBVEhfUFJFUEFSRUQQBBIRCg1QQVRIX0NPTUJJTkVEEAUSEQoNUEFUSF9SRVBFQVRFRBAGKosBCgVMZXZlbBIVChFMRVZFTF9VTlNQRUNJRklFRBAAEhIKDkxFVkVMX0VWRU5UVUFMEAESEQoNTEVWRUxfU0VTU0lPThACEhAKDExFVkVMX1NUUk9ORxADEhEKDUxFVkVMX0JPVU5ERUQQBBINCglMRVZFTF9TTEEQBRIQCgxMRVZFTF9TVEFCTEUQBipFCgdBcHBsaWVkEhcKE0FQUExJRURfVU5TUEVDSUZJRUQQABIOCgpBUFBMSUVEX05PEAESEQoNQVBQTElFRF9NQVlCRRACKnsKC1JhbmdlU2VsZWN0EhwKGFJBTkdFX1NFTEVDVF9VTlNQRUNJRklFRBAAEhUKEVJBTkdFX1NFTEVDVF9LRVlTEAESFgoSUkFOR0VfU0VMRUNUX0NPVU5UEAISHwobUkFOR0VfU0VMRUNUX1BBUlRJVElPTl9LRVlTEAMqgAEKCkNoYW5nZUtpbmQSGwoXQ0hBTkdFX0tJTkRfVU5TUEVDSUZJRUQQABITCg9DSEFOR0VfS0lORF9QVVQQARIWChJDSEFOR0VfS0lORF9ERUxFVEUQAhITCg9DSEFOR0VfS0lORF9FTkQQAxITCg9DSEFOR0VfS0lORF9ST1cQBDI8CgJLdhI2CgRQaXBlEhUuaGFuc2EudjEuUGlwZVJlcXVlc3QaEy5oYW5zYS52MS5QaXBlUmVwbHkoATABYgZwcm90bzM");
 
 /**
  * Options common to all requests. All fields are optional.
@@ -165,7 +165,8 @@ export const WishSchema: GenMessage<Wish> = /*@__PURE__*/
  */
 export type RequestId = Message<"hansa.v1.RequestId"> & {
   /**
-   * A random, nonzero number that identifies the client session.
+   * A random, nonzero number that identifies a sequence of writes. Writes that are in flight at the same time
+   * need different numbers. Do not reuse the number after a write whose outcome is unknown.
    *
    * @generated from field: fixed64 session = 1;
    */
@@ -261,6 +262,15 @@ export type ReplyHeader = Message<"hansa.v1.ReplyHeader"> & {
    * @generated from field: uint64 epoch = 5;
    */
   epoch: bigint;
+
+  /**
+   * The fencing number of a register or bundle at level strong, or 0 if there is none. The number of a write is
+   * greater than that of every earlier strong write to the row, even if the row expired or was deleted in between.
+   * A Get returns the number of the write whose value it found, unless that write used a weaker level.
+   *
+   * @generated from field: uint64 fence = 10;
+   */
+  fence: bigint;
 };
 
 /**
@@ -546,8 +556,7 @@ export type GetReply = Message<"hansa.v1.GetReply"> & {
   etag: Uint8Array;
 
   /**
-   * The time at which the register's value expires, as Unix time in milliseconds on the `server_hlc` clock. 0
-   * means never.
+   * The time at which the row expires, as Unix time in milliseconds on the `server_hlc` clock. 0 means never.
    *
    * @generated from field: uint64 expires_at_ms = 6;
    */
@@ -763,11 +772,107 @@ export const DeleteReplySchema: GenMessage<DeleteReply> = /*@__PURE__*/
   messageDesc(file_hansa_v1_kv, 12);
 
 /**
+ * A request to delete all rows of a partition key, a set or a map. It requires the permissions `delete` and
+ * `scan`.
+ *
+ * The node lists the rows and deletes them in batches, so the operation is not atomic. An error with
+ * APPLIED_MAYBE means that some rows may have been deleted. Repeat the request to delete the remaining rows.
+ *
+ * @generated from message hansa.v1.ClearRequest
+ */
+export type ClearRequest = Message<"hansa.v1.ClearRequest"> & {
+  /**
+   * The name of the keyspace, 1 to 64 bytes. Quota and distinct keyspaces are not supported.
+   *
+   * @generated from field: string keyspace = 1;
+   */
+  keyspace: string;
+
+  /**
+   * The partition key, 1 to 4096 bytes. The partition key and sort key can total at most 4096 bytes.
+   *
+   * @generated from field: bytes key = 2;
+   */
+  key: Uint8Array;
+
+  /**
+   * For set and map keyspaces only: the sort key of the set or map to delete. May be empty. If both `sort`
+   * and `field` are absent, the request deletes the rows of all sort keys.
+   *
+   * @generated from field: optional bytes sort = 3;
+   */
+  sort?: Uint8Array | undefined;
+
+  /**
+   * For map keyspaces only: the set field whose elements to delete.
+   *
+   * @generated from field: hansa.v1.Field field = 4;
+   */
+  field?: Field | undefined;
+
+  /**
+   * The `next_page_token` from the previous reply, or empty for the first request.
+   *
+   * @generated from field: bytes page_token = 5;
+   */
+  pageToken: Uint8Array;
+
+  /**
+   * The level is eventual, session or strong. At level strong, the node lists the rows at level session and
+   * deletes each row with a strong operation. A request ID is not allowed.
+   *
+   * @generated from field: hansa.v1.RequestOptions options = 6;
+   */
+  options?: RequestOptions | undefined;
+};
+
+/**
+ * Describes the message hansa.v1.ClearRequest.
+ * Use `create(ClearRequestSchema)` to create a new message.
+ */
+export const ClearRequestSchema: GenMessage<ClearRequest> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_kv, 13);
+
+/**
+ * The reply to a successful Clear.
+ *
+ * @generated from message hansa.v1.ClearReply
+ */
+export type ClearReply = Message<"hansa.v1.ClearReply"> & {
+  /**
+   * @generated from field: hansa.v1.ReplyHeader header = 1;
+   */
+  header?: ReplyHeader | undefined;
+
+  /**
+   * The number of rows that this request deleted. Each element and each field is a row. A bundle is one row.
+   *
+   * @generated from field: uint64 deleted = 2;
+   */
+  deleted: bigint;
+
+  /**
+   * Empty if all rows were deleted. The node stops when half of the deadline has passed; send the request
+   * again with this token to continue. At most 16 KiB.
+   *
+   * @generated from field: bytes next_page_token = 3;
+   */
+  nextPageToken: Uint8Array;
+};
+
+/**
+ * Describes the message hansa.v1.ClearReply.
+ * Use `create(ClearReplySchema)` to create a new message.
+ */
+export const ClearReplySchema: GenMessage<ClearReply> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_kv, 14);
+
+/**
  * A request to write or delete a register if a condition holds. In a multi keyspace, it replaces all siblings
  * that it finds. The level must be strong or unspecified, which means strong here.
  *
- * A failed condition returns status ABORTED with reason CONDITION_FAILED and the current etag. Nothing is
- * applied.
+ * A failed condition returns status ABORTED with reason CONDITION_FAILED, and the row's value in `Error.current`.
+ * Nothing is applied.
  *
  * @generated from message hansa.v1.CompareAndSetRequest
  */
@@ -857,7 +962,7 @@ export type CompareAndSetRequest = Message<"hansa.v1.CompareAndSetRequest"> & {
  * Use `create(CompareAndSetRequestSchema)` to create a new message.
  */
 export const CompareAndSetRequestSchema: GenMessage<CompareAndSetRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 13);
+  messageDesc(file_hansa_v1_kv, 15);
 
 /**
  * The reply to a CompareAndSet whose condition held.
@@ -883,10 +988,11 @@ export type CompareAndSetReply = Message<"hansa.v1.CompareAndSetReply"> & {
  * Use `create(CompareAndSetReplySchema)` to create a new message.
  */
 export const CompareAndSetReplySchema: GenMessage<CompareAndSetReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 14);
+  messageDesc(file_hansa_v1_kv, 16);
 
 /**
- * A request to update a counter, quota, set, flag or distinct count.
+ * A request to update a counter, quota, set, flag or distinct count. If the keyspace has a time to live, an
+ * increment, an add or turning a flag on restarts the time to live of that row.
  *
  * @generated from message hansa.v1.UpdateRequest
  */
@@ -971,7 +1077,7 @@ export type UpdateRequest = Message<"hansa.v1.UpdateRequest"> & {
  * Use `create(UpdateRequestSchema)` to create a new message.
  */
 export const UpdateRequestSchema: GenMessage<UpdateRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 15);
+  messageDesc(file_hansa_v1_kv, 17);
 
 /**
  * The reply to a successful Update.
@@ -1005,7 +1111,7 @@ export type UpdateReply = Message<"hansa.v1.UpdateReply"> & {
  * Use `create(UpdateReplySchema)` to create a new message.
  */
 export const UpdateReplySchema: GenMessage<UpdateReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 16);
+  messageDesc(file_hansa_v1_kv, 18);
 
 /**
  * A request to change several rows of one partition key atomically. A reader that fetches the rows in one
@@ -1068,7 +1174,7 @@ export type AtomicRequest = Message<"hansa.v1.AtomicRequest"> & {
  * Use `create(AtomicRequestSchema)` to create a new message.
  */
 export const AtomicRequestSchema: GenMessage<AtomicRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 17);
+  messageDesc(file_hansa_v1_kv, 19);
 
 /**
  * A condition on one register of a bundle.
@@ -1112,7 +1218,7 @@ export type AtomicCondition = Message<"hansa.v1.AtomicCondition"> & {
  * Use `create(AtomicConditionSchema)` to create a new message.
  */
 export const AtomicConditionSchema: GenMessage<AtomicCondition> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 18);
+  messageDesc(file_hansa_v1_kv, 20);
 
 /**
  * One change in an atomic write.
@@ -1180,7 +1286,7 @@ export type AtomicChange = Message<"hansa.v1.AtomicChange"> & {
  * Use `create(AtomicChangeSchema)` to create a new message.
  */
 export const AtomicChangeSchema: GenMessage<AtomicChange> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 19);
+  messageDesc(file_hansa_v1_kv, 21);
 
 /**
  * The reply to a successful Atomic. All changes were applied.
@@ -1206,7 +1312,7 @@ export type AtomicReply = Message<"hansa.v1.AtomicReply"> & {
  * Use `create(AtomicReplySchema)` to create a new message.
  */
 export const AtomicReplySchema: GenMessage<AtomicReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 20);
+  messageDesc(file_hansa_v1_kv, 22);
 
 /**
  * A request for one page of rows. Deleted rows are omitted.
@@ -1275,6 +1381,14 @@ export type ScanRequest = Message<"hansa.v1.ScanRequest"> & {
    * @generated from field: bytes key_prefix = 8;
    */
   keyPrefix: Uint8Array;
+
+  /**
+   * Bounds, order, limit and the form of the result. The bounds apply to sort keys. With `whole_sort`, they
+   * apply to the field names of a map or the elements of a set. Bounds and descending order require `key`.
+   *
+   * @generated from field: hansa.v1.Range range = 9;
+   */
+  range?: Range | undefined;
 };
 
 /**
@@ -1282,7 +1396,86 @@ export type ScanRequest = Message<"hansa.v1.ScanRequest"> & {
  * Use `create(ScanRequestSchema)` to create a new message.
  */
 export const ScanRequestSchema: GenMessage<ScanRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 21);
+  messageDesc(file_hansa_v1_kv, 23);
+
+/**
+ * Narrows and orders a scan or a list of elements. Bounds have at most 4096 bytes and compare in byte order.
+ * If the lower bound is above the upper bound, the result is empty.
+ *
+ * Send the same range with every page. A node without range support ignores this message, so check
+ * `range_applied` in the reply.
+ *
+ * @generated from message hansa.v1.Range
+ */
+export type Range = Message<"hansa.v1.Range"> & {
+  /**
+   * @generated from oneof hansa.v1.Range.lower
+   */
+  lower: {
+    /**
+     * The inclusive lower bound.
+     *
+     * @generated from field: bytes gte = 1;
+     */
+    value: Uint8Array;
+    case: "gte";
+  } | {
+    /**
+     * The exclusive lower bound.
+     *
+     * @generated from field: bytes gt = 2;
+     */
+    value: Uint8Array;
+    case: "gt";
+  } | { case: undefined; value?: undefined };
+
+  /**
+   * @generated from oneof hansa.v1.Range.upper
+   */
+  upper: {
+    /**
+     * The inclusive upper bound.
+     *
+     * @generated from field: bytes lte = 3;
+     */
+    value: Uint8Array;
+    case: "lte";
+  } | {
+    /**
+     * The exclusive upper bound.
+     *
+     * @generated from field: bytes lt = 4;
+     */
+    value: Uint8Array;
+    case: "lt";
+  } | { case: undefined; value?: undefined };
+
+  /**
+   * Starts at the upper bound and returns the rows in descending order.
+   *
+   * @generated from field: bool descending = 5;
+   */
+  descending: boolean;
+
+  /**
+   * The maximum number of rows in all pages together. 0 means no limit.
+   *
+   * @generated from field: uint64 limit = 6;
+   */
+  limit: bigint;
+
+  /**
+   * @generated from field: hansa.v1.RangeSelect select = 7;
+   */
+  select: RangeSelect;
+};
+
+/**
+ * Describes the message hansa.v1.Range.
+ * Use `create(RangeSchema)` to create a new message.
+ */
+export const RangeSchema: GenMessage<Range> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_kv, 24);
 
 /**
  * One page of rows.
@@ -1315,6 +1508,21 @@ export type ScanReply = Message<"hansa.v1.ScanReply"> & {
    * @generated from field: uint32 read_permille = 4;
    */
   readPermille: number;
+
+  /**
+   * True if the request had a range. If it is false for such a request, the node does not support ranges, and
+   * the client must discard the page.
+   *
+   * @generated from field: bool range_applied = 5;
+   */
+  rangeApplied: boolean;
+
+  /**
+   * The number of rows that this page covers, if the range selects a count.
+   *
+   * @generated from field: optional uint64 count = 6;
+   */
+  count?: bigint | undefined;
 };
 
 /**
@@ -1322,7 +1530,7 @@ export type ScanReply = Message<"hansa.v1.ScanReply"> & {
  * Use `create(ScanReplySchema)` to create a new message.
  */
 export const ScanReplySchema: GenMessage<ScanReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 22);
+  messageDesc(file_hansa_v1_kv, 25);
 
 /**
  * One row returned by a scan.
@@ -1388,7 +1596,7 @@ export type ScanRow = Message<"hansa.v1.ScanRow"> & {
   etag: Uint8Array;
 
   /**
-   * The time at which the register's value expires, as in GetReply. 0 means never.
+   * The time at which the row expires, as in GetReply. 0 means never.
    *
    * @generated from field: uint64 expires_at_ms = 7;
    */
@@ -1407,7 +1615,7 @@ export type ScanRow = Message<"hansa.v1.ScanRow"> & {
  * Use `create(ScanRowSchema)` to create a new message.
  */
 export const ScanRowSchema: GenMessage<ScanRow> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 23);
+  messageDesc(file_hansa_v1_kv, 26);
 
 /**
  * A request to read several keys from one keyspace.
@@ -1440,7 +1648,7 @@ export type BatchGetRequest = Message<"hansa.v1.BatchGetRequest"> & {
  * Use `create(BatchGetRequestSchema)` to create a new message.
  */
 export const BatchGetRequestSchema: GenMessage<BatchGetRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 24);
+  messageDesc(file_hansa_v1_kv, 27);
 
 /**
  * One key in a batch.
@@ -1483,7 +1691,7 @@ export type BatchKey = Message<"hansa.v1.BatchKey"> & {
  * Use `create(BatchKeySchema)` to create a new message.
  */
 export const BatchKeySchema: GenMessage<BatchKey> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 25);
+  messageDesc(file_hansa_v1_kv, 28);
 
 /**
  * The rows of a batch, in the order of the requested keys.
@@ -1518,7 +1726,7 @@ export type BatchGetReply = Message<"hansa.v1.BatchGetReply"> & {
  * Use `create(BatchGetReplySchema)` to create a new message.
  */
 export const BatchGetReplySchema: GenMessage<BatchGetReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 26);
+  messageDesc(file_hansa_v1_kv, 29);
 
 /**
  * The contents of one row in a batch.
@@ -1570,11 +1778,18 @@ export type BatchRow = Message<"hansa.v1.BatchRow"> & {
   etag: Uint8Array;
 
   /**
-   * The time at which the register's value expires, as in GetReply. 0 means never.
+   * The time at which the row expires, as in GetReply. 0 means never.
    *
    * @generated from field: uint64 expires_at_ms = 5;
    */
   expiresAtMs: bigint;
+
+  /**
+   * The fencing number of the value, as in ReplyHeader. 0 if there is none.
+   *
+   * @generated from field: uint64 fence = 7;
+   */
+  fence: bigint;
 };
 
 /**
@@ -1582,7 +1797,7 @@ export type BatchRow = Message<"hansa.v1.BatchRow"> & {
  * Use `create(BatchRowSchema)` to create a new message.
  */
 export const BatchRowSchema: GenMessage<BatchRow> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 27);
+  messageDesc(file_hansa_v1_kv, 30);
 
 /**
  * A request for one page of a set's elements.
@@ -1636,6 +1851,13 @@ export type MembersRequest = Message<"hansa.v1.MembersRequest"> & {
    * @generated from field: hansa.v1.Field field = 7;
    */
   field?: Field | undefined;
+
+  /**
+   * Bounds, order, limit and the form of the result. The bounds apply to the elements.
+   *
+   * @generated from field: hansa.v1.Range range = 8;
+   */
+  range?: Range | undefined;
 };
 
 /**
@@ -1643,7 +1865,7 @@ export type MembersRequest = Message<"hansa.v1.MembersRequest"> & {
  * Use `create(MembersRequestSchema)` to create a new message.
  */
 export const MembersRequestSchema: GenMessage<MembersRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 28);
+  messageDesc(file_hansa_v1_kv, 31);
 
 /**
  * One page of a set's elements, in byte order.
@@ -1669,6 +1891,20 @@ export type MembersReply = Message<"hansa.v1.MembersReply"> & {
    * @generated from field: bytes next_page_token = 3;
    */
   nextPageToken: Uint8Array;
+
+  /**
+   * Whether the node applied a range, as in ScanReply.
+   *
+   * @generated from field: bool range_applied = 4;
+   */
+  rangeApplied: boolean;
+
+  /**
+   * The number of elements that this page covers, if the range selects a count.
+   *
+   * @generated from field: optional uint64 count = 5;
+   */
+  count?: bigint | undefined;
 };
 
 /**
@@ -1676,7 +1912,7 @@ export type MembersReply = Message<"hansa.v1.MembersReply"> & {
  * Use `create(MembersReplySchema)` to create a new message.
  */
 export const MembersReplySchema: GenMessage<MembersReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 29);
+  messageDesc(file_hansa_v1_kv, 32);
 
 /**
  * A request for one page of changes. To follow a stream, repeat the call with the same filter and the cursor
@@ -1813,7 +2049,7 @@ export type ChangesRequest = Message<"hansa.v1.ChangesRequest"> & {
  * Use `create(ChangesRequestSchema)` to create a new message.
  */
 export const ChangesRequestSchema: GenMessage<ChangesRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 30);
+  messageDesc(file_hansa_v1_kv, 33);
 
 /**
  * One page of changes.
@@ -1883,7 +2119,7 @@ export type ChangesReply = Message<"hansa.v1.ChangesReply"> & {
  * Use `create(ChangesReplySchema)` to create a new message.
  */
 export const ChangesReplySchema: GenMessage<ChangesReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 31);
+  messageDesc(file_hansa_v1_kv, 34);
 
 /**
  * One version of a row. For a register or bundle, the change contains the value that was written. For types
@@ -1978,7 +2214,7 @@ export type Change = Message<"hansa.v1.Change"> & {
   current: boolean;
 
   /**
-   * The time at which the register's value expires, as in GetReply. 0 means never.
+   * The time at which the row expires, as in GetReply. 0 means never.
    *
    * @generated from field: uint64 expires_at_ms = 11;
    */
@@ -2005,7 +2241,7 @@ export type Change = Message<"hansa.v1.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 32);
+  messageDesc(file_hansa_v1_kv, 35);
 
 /**
  * The registers of a bundle, ordered by sort key.
@@ -2024,7 +2260,7 @@ export type Bundle = Message<"hansa.v1.Bundle"> & {
  * Use `create(BundleSchema)` to create a new message.
  */
 export const BundleSchema: GenMessage<Bundle> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 33);
+  messageDesc(file_hansa_v1_kv, 36);
 
 /**
  * The sort key and value of one register in a bundle.
@@ -2048,7 +2284,7 @@ export type BundleRegister = Message<"hansa.v1.BundleRegister"> & {
  * Use `create(BundleRegisterSchema)` to create a new message.
  */
 export const BundleRegisterSchema: GenMessage<BundleRegister> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 34);
+  messageDesc(file_hansa_v1_kv, 37);
 
 /**
  * A period during which a region acknowledged writes that have since been lost.
@@ -2083,7 +2319,7 @@ export type Lost = Message<"hansa.v1.Lost"> & {
  * Use `create(LostSchema)` to create a new message.
  */
 export const LostSchema: GenMessage<Lost> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 35);
+  messageDesc(file_hansa_v1_kv, 38);
 
 /**
  * A request to pull changes from a named consumer. Keep sending pulls to the same node: a node holds its
@@ -2142,6 +2378,15 @@ export type PullRequest = Message<"hansa.v1.PullRequest"> & {
    * @generated from field: uint64 pull_id = 7;
    */
   pullId: bigint;
+
+  /**
+   * The maximum number of changes of one partition key, from 1 to 1000. 0 means 1. Process the changes of
+   * each key in order. If a change fails or is released, the later changes of its key are delivered again
+   * without using an attempt, even if they are acknowledged as done.
+   *
+   * @generated from field: uint32 max_per_key = 8;
+   */
+  maxPerKey: number;
 };
 
 /**
@@ -2149,7 +2394,7 @@ export type PullRequest = Message<"hansa.v1.PullRequest"> & {
  * Use `create(PullRequestSchema)` to create a new message.
  */
 export const PullRequestSchema: GenMessage<PullRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 36);
+  messageDesc(file_hansa_v1_kv, 39);
 
 /**
  * The changes delivered to a worker.
@@ -2165,12 +2410,19 @@ export type PullReply = Message<"hansa.v1.PullReply"> & {
   header?: ReplyHeader | undefined;
 
   /**
-   * At most one change per partition key. A key's next change is delivered after this one is done or becomes
-   * a dead letter. May be empty.
+   * At most `max_per_key` changes of each partition key, oldest first. A key's next changes are delivered
+   * after these are done or have become dead letters. May be empty.
    *
    * @generated from field: repeated hansa.v1.Delivery deliveries = 2;
    */
   deliveries: Delivery[];
+
+  /**
+   * A random number that changes whenever the consumer is rewound or created again. 0 if it is not reported.
+   *
+   * @generated from field: uint64 generation = 3;
+   */
+  generation: bigint;
 };
 
 /**
@@ -2178,7 +2430,7 @@ export type PullReply = Message<"hansa.v1.PullReply"> & {
  * Use `create(PullReplySchema)` to create a new message.
  */
 export const PullReplySchema: GenMessage<PullReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 37);
+  messageDesc(file_hansa_v1_kv, 40);
 
 /**
  * One delivery attempt of a change.
@@ -2211,7 +2463,7 @@ export type Delivery = Message<"hansa.v1.Delivery"> & {
  * Use `create(DeliverySchema)` to create a new message.
  */
 export const DeliverySchema: GenMessage<Delivery> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 38);
+  messageDesc(file_hansa_v1_kv, 41);
 
 /**
  * Acknowledgments for up to 1000 changes.
@@ -2272,7 +2524,7 @@ export type AckRequest = Message<"hansa.v1.AckRequest"> & {
  * Use `create(AckRequestSchema)` to create a new message.
  */
 export const AckRequestSchema: GenMessage<AckRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 39);
+  messageDesc(file_hansa_v1_kv, 42);
 
 /**
  * A negative acknowledgment: processing failed, and the change should be delivered again.
@@ -2306,7 +2558,7 @@ export type Failed = Message<"hansa.v1.Failed"> & {
  * Use `create(FailedSchema)` to create a new message.
  */
 export const FailedSchema: GenMessage<Failed> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 40);
+  messageDesc(file_hansa_v1_kv, 43);
 
 /**
  * The reply to an Ack.
@@ -2333,7 +2585,7 @@ export type AckReply = Message<"hansa.v1.AckReply"> & {
  * Use `create(AckReplySchema)` to create a new message.
  */
 export const AckReplySchema: GenMessage<AckReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 41);
+  messageDesc(file_hansa_v1_kv, 44);
 
 /**
  * A request to list or change named consumers. A request with a name needs a majority of the regions that
@@ -2420,7 +2672,7 @@ export type ConsumersRequest = Message<"hansa.v1.ConsumersRequest"> & {
  * Use `create(ConsumersRequestSchema)` to create a new message.
  */
 export const ConsumersRequestSchema: GenMessage<ConsumersRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 42);
+  messageDesc(file_hansa_v1_kv, 45);
 
 /**
  * The configuration of a named consumer.
@@ -2485,7 +2737,7 @@ export type ConsumerSpec = Message<"hansa.v1.ConsumerSpec"> & {
  * Use `create(ConsumerSpecSchema)` to create a new message.
  */
 export const ConsumerSpecSchema: GenMessage<ConsumerSpec> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 43);
+  messageDesc(file_hansa_v1_kv, 46);
 
 /**
  * A list of consumers, ordered by name.
@@ -2509,7 +2761,7 @@ export type ConsumersReply = Message<"hansa.v1.ConsumersReply"> & {
  * Use `create(ConsumersReplySchema)` to create a new message.
  */
 export const ConsumersReplySchema: GenMessage<ConsumersReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 44);
+  messageDesc(file_hansa_v1_kv, 47);
 
 /**
  * The last saved state of a consumer, up to five seconds old.
@@ -2540,7 +2792,7 @@ export type ConsumerStatus = Message<"hansa.v1.ConsumerStatus"> & {
  * Use `create(ConsumerStatusSchema)` to create a new message.
  */
 export const ConsumerStatusSchema: GenMessage<ConsumerStatus> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 45);
+  messageDesc(file_hansa_v1_kv, 48);
 
 /**
  * The state of one slice of a consumer.
@@ -2590,7 +2842,7 @@ export type ConsumerSlice = Message<"hansa.v1.ConsumerSlice"> & {
  * Use `create(ConsumerSliceSchema)` to create a new message.
  */
 export const ConsumerSliceSchema: GenMessage<ConsumerSlice> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 46);
+  messageDesc(file_hansa_v1_kv, 49);
 
 /**
  * A request to count the elements that two sets have in common. The sets are in one set keyspace, and each is
@@ -2637,7 +2889,7 @@ export type OverlapRequest = Message<"hansa.v1.OverlapRequest"> & {
  * Use `create(OverlapRequestSchema)` to create a new message.
  */
 export const OverlapRequestSchema: GenMessage<OverlapRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 47);
+  messageDesc(file_hansa_v1_kv, 50);
 
 /**
  * The size of the intersection of two sets.
@@ -2665,7 +2917,7 @@ export type OverlapReply = Message<"hansa.v1.OverlapReply"> & {
  * Use `create(OverlapReplySchema)` to create a new message.
  */
 export const OverlapReplySchema: GenMessage<OverlapReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 48);
+  messageDesc(file_hansa_v1_kv, 51);
 
 /**
  * One request on a Pipe.
@@ -2769,6 +3021,12 @@ export type PipeRequest = Message<"hansa.v1.PipeRequest"> & {
      */
     value: AtomicRequest;
     case: "atomic";
+  } | {
+    /**
+     * @generated from field: hansa.v1.ClearRequest clear = 21;
+     */
+    value: ClearRequest;
+    case: "clear";
   } | { case: undefined; value?: undefined };
 
   /**
@@ -2795,7 +3053,7 @@ export type PipeRequest = Message<"hansa.v1.PipeRequest"> & {
  * Use `create(PipeRequestSchema)` to create a new message.
  */
 export const PipeRequestSchema: GenMessage<PipeRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 49);
+  messageDesc(file_hansa_v1_kv, 52);
 
 /**
  * One reply on a Pipe.
@@ -2913,6 +3171,12 @@ export type PipeReply = Message<"hansa.v1.PipeReply"> & {
      */
     value: AtomicReply;
     case: "atomic";
+  } | {
+    /**
+     * @generated from field: hansa.v1.ClearReply clear = 21;
+     */
+    value: ClearReply;
+    case: "clear";
   } | { case: undefined; value?: undefined };
 };
 
@@ -2921,7 +3185,7 @@ export type PipeReply = Message<"hansa.v1.PipeReply"> & {
  * Use `create(PipeReplySchema)` to create a new message.
  */
 export const PipeReplySchema: GenMessage<PipeReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 50);
+  messageDesc(file_hansa_v1_kv, 53);
 
 /**
  * The handshake of a Pipe, which identifies the node.
@@ -3008,7 +3272,7 @@ export type Hello = Message<"hansa.v1.Hello"> & {
  * Use `create(HelloSchema)` to create a new message.
  */
 export const HelloSchema: GenMessage<Hello> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 51);
+  messageDesc(file_hansa_v1_kv, 54);
 
 /**
  * The regions that may serve a range of keys. If several entries match a key, the entry with the longest
@@ -3042,7 +3306,7 @@ export type Home = Message<"hansa.v1.Home"> & {
  * Use `create(HomeSchema)` to create a new message.
  */
 export const HomeSchema: GenMessage<Home> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 52);
+  messageDesc(file_hansa_v1_kv, 55);
 
 /**
  * An error, as returned on a Pipe.
@@ -3125,6 +3389,15 @@ export type Error = Message<"hansa.v1.Error"> & {
    * @generated from field: repeated string regions = 10;
    */
   regions: string[];
+
+  /**
+   * For CONDITION_FAILED of a CompareAndSet, the row as a strong read found it at or after the failure. Base the
+   * next attempt on this value and its etag. Absent if the node could not read the row in time. A unary call
+   * returns the encoded message in hexadecimal in the metadata key `current`, if it has at most 2048 bytes.
+   *
+   * @generated from field: hansa.v1.BatchRow current = 11;
+   */
+  current?: BatchRow | undefined;
 };
 
 /**
@@ -3132,7 +3405,7 @@ export type Error = Message<"hansa.v1.Error"> & {
  * Use `create(ErrorSchema)` to create a new message.
  */
 export const ErrorSchema: GenMessage<Error> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_kv, 53);
+  messageDesc(file_hansa_v1_kv, 56);
 
 /**
  * The protocol path that decided a strong operation. A reply that covers several operations reports the path
@@ -3298,6 +3571,48 @@ export const AppliedSchema: GenEnum<Applied> = /*@__PURE__*/
   enumDesc(file_hansa_v1_kv, 2);
 
 /**
+ * The form of a range's result.
+ *
+ * @generated from enum hansa.v1.RangeSelect
+ */
+export enum RangeSelect {
+  /**
+   * Whole rows.
+   *
+   * @generated from enum value: RANGE_SELECT_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Rows that have only `key`, `sort`, `element` and `field`.
+   *
+   * @generated from enum value: RANGE_SELECT_KEYS = 1;
+   */
+  KEYS = 1,
+
+  /**
+   * Only `count`, the number of rows that the page covers. The page size does not apply, but a long range
+   * still has several pages. Add their counts.
+   *
+   * @generated from enum value: RANGE_SELECT_COUNT = 2;
+   */
+  COUNT = 2,
+
+  /**
+   * One row for each partition key, with only `key`. Requires a scan without `key`.
+   *
+   * @generated from enum value: RANGE_SELECT_PARTITION_KEYS = 3;
+   */
+  PARTITION_KEYS = 3,
+}
+
+/**
+ * Describes the enum hansa.v1.RangeSelect.
+ */
+export const RangeSelectSchema: GenEnum<RangeSelect> = /*@__PURE__*/
+  enumDesc(file_hansa_v1_kv, 3);
+
+/**
  * The kind of a change.
  *
  * @generated from enum hansa.v1.ChangeKind
@@ -3344,7 +3659,7 @@ export enum ChangeKind {
  * Describes the enum hansa.v1.ChangeKind.
  */
 export const ChangeKindSchema: GenEnum<ChangeKind> = /*@__PURE__*/
-  enumDesc(file_hansa_v1_kv, 3);
+  enumDesc(file_hansa_v1_kv, 4);
 
 /**
  * The key-value service. Each operation is available as a unary call and as a message on `Pipe`, with the

@@ -1,0 +1,189 @@
+// A lock with a renewed lease and a fencing number.
+//
+// A lock is one register with a time to live. Every step is a strong compare-and-set, and all SDKs store the same value, so
+// they can share a lock. A lease starts on the node after the request was sent. The holder counts it from before the request
+// was sent, so the lease always ends for the holder first.
+
+import { randomBytes } from "node:crypto";
+
+import { HansaError, invalid } from "./errors.js";
+import { execute } from "./execute.js";
+import * as pb from "./generated/hansa/v1/kv_pb.js";
+import { DEADLINE_MAX_MS, TIMER_MAX_MS, type Router } from "./router.js";
+import { ignore, jitter, Scope, withScope } from "./scope.js";
+import type { Bytes } from "./types.js";
+import * as wire from "./wire.js";
+
+/** The part of a lease on which the holder relies. The rest allows for differences between clocks. */
+const VALID_PART = 0.9;
+/** The part of a lease after which the holder renews it. */
+const RENEW_PART = 1 / 3;
+const PAUSE_MIN_MS = 50;
+const PAUSE_MAX_MS = 1000;
+const RENEW_PAUSE_MAX_MS = 250;
+
+export interface LockOptions {
+  /** The time after which the lock becomes free if its holder stops renewing it. At least 1000. The default is 10000. */
+  leaseMs?: number;
+  /** Text that is stored with the lock, to identify the holder to people. */
+  owner?: string;
+  /** The time for which the call keeps trying. 0 tries once. By default, there is no limit. */
+  waitMs?: number;
+  /** Cancels the wait. It has no effect once the lock is acquired. */
+  signal?: AbortSignal;
+}
+
+/** The register of a lock, and the value that identifies one holder. */
+class Register {
+  readonly value: Buffer;
+
+  constructor(
+    readonly router: Router,
+    private readonly keyspace: string,
+    private readonly key: Uint8Array,
+    readonly leaseMs: number,
+    owner: string,
+  ) {
+    this.value = Buffer.from(`hansa-lock/1 ${randomBytes(16).toString("hex")} ${owner}`);
+  }
+
+  /** Stores the value with a new lease. Returns the fencing number, or 0 if the reply has none. */
+  store(expectsOwn: boolean, parent: Scope, deadlineMs?: number): Promise<bigint> {
+    return this.#swap(expectsOwn, { value: this.value, ttlMs: BigInt(this.leaseMs) }, parent, deadlineMs);
+  }
+
+  /** Deletes the register if it has the value. Closing the client waits for this. */
+  delete(): Promise<void> {
+    const deleted = this.#swap(true, {}, this.router.shared.lifetime).then(ignore, (error: unknown) => {
+      if (!isConflict(error)) throw error;
+    });
+    this.router.finishBeforeClose(deleted);
+    return deleted;
+  }
+
+  async #swap(expectsOwn: boolean, next: { value?: Buffer; ttlMs?: bigint }, parent: Scope, deadlineMs?: number) {
+    const expect: pb.CompareAndSetRequest["expect"] = expectsOwn
+      ? { case: "expectValue", value: this.value }
+      : { case: "expectAbsent", value: true };
+    const { reply } = await execute(
+      this.router,
+      { case: "compareAndSet", value: { keyspace: this.keyspace, key: this.key, expect, ...next } },
+      { effect: "once", level: "strong", options: { level: pb.Level.STRONG }, parent, deadlineMs },
+    );
+    return reply.header?.fence ?? 0n;
+  }
+}
+
+/** An acquired lock. Its holder can lose it at any time, so pass `fence` to the resource that the lock protects. */
+export class Lock {
+  /** The fencing number. It is greater than the number of every earlier holder, and renewals do not change it. */
+  readonly fence: bigint;
+  readonly #register: Register;
+  /** Ends when the lock is released or lost, or the client closes. */
+  readonly #tenure: Scope;
+  readonly #ended = new AbortController();
+  #validUntil: number;
+
+  private constructor(register: Register, fence: bigint, sentAt: number) {
+    this.fence = fence;
+    this.#register = register;
+    this.#validUntil = sentAt + VALID_PART * register.leaseMs;
+    this.#tenure = new Scope(register.router.calls);
+    this.#tenure.onEnd(() => this.#ended.abort(new Error("the lock is no longer held")));
+    void this.#renew(sentAt + RENEW_PART * register.leaseMs)
+      .catch(ignore)
+      .then(() => this.#tenure.end());
+  }
+
+  /** @internal */
+  static async acquire(router: Router, keyspace: string, key: Bytes, options: LockOptions): Promise<Lock> {
+    const leaseMs = wire.duration(options.leaseMs ?? 10_000, "leaseMs", 1000, TIMER_MAX_MS);
+    const until = performance.now() + wire.duration(options.waitMs ?? Infinity, "waitMs", 0, Infinity);
+    const register = new Register(router, keyspace, wire.bytes(key, "key"), leaseMs, options.owner ?? "");
+    return withScope(router.calls, options.signal, async (scope) => {
+      // Whether an attempt may have stored the value, and whether the next attempt expects to find it.
+      let [mayBeStored, expectsOwn] = [false, false];
+      let pauseMs = PAUSE_MIN_MS;
+      try {
+        for (;;) {
+          const sentAt = performance.now();
+          let error: HansaError;
+          try {
+            const fence = await register.store(expectsOwn, scope);
+            mayBeStored = true;
+            scope.throwIfEnded();
+            if (fence === 0n) {
+              const why = "the reply has no fencing number: use a register keyspace, and upgrade all nodes";
+              throw invalid(why, undefined, "NOT_SERVED");
+            }
+            if (performance.now() < sentAt + VALID_PART * leaseMs) return new Lock(register, fence, sentAt);
+            const description = "the lease ended before the lock was confirmed: use a longer lease";
+            error = new HansaError({ kind: "unavailable", applied: "no", reason: "DEADLINE_EXCEEDED", description });
+          } catch (thrown) {
+            if (!(thrown instanceof HansaError)) throw thrown;
+            error = thrown;
+            mayBeStored ||= error.applied === "maybe";
+          }
+          scope.throwIfEnded();
+          if (isConflict(error)) {
+            const mayBeOwn = !error.current || error.current.value?.equals(register.value);
+            if (mayBeStored && !expectsOwn && mayBeOwn) {
+              expectsOwn = true;
+              continue;
+            }
+          } else if (error.applied === "no" && !error.temporary) throw error;
+          expectsOwn = false;
+          const leftMs = until - performance.now();
+          if (leftMs <= 0) throw error;
+          await scope.sleep(Math.min(jitter(pauseMs), leftMs));
+          pauseMs = Math.min(2 * pauseMs, PAUSE_MAX_MS);
+        }
+      } catch (error) {
+        if (mayBeStored) register.delete().catch(ignore);
+        throw error;
+      }
+    });
+  }
+
+  /** Whether the lock has been neither released nor lost. It reads the clock, so it is right after a pause of the process. */
+  get held(): boolean {
+    if (performance.now() >= this.#validUntil) this.#tenure.end();
+    return !this.#tenure.ended;
+  }
+
+  /** Aborts when the lock is no longer held. Pass it to the work that the lock protects. */
+  get signal(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  /** Releases the lock. Does nothing to a lock that another owner holds. After an error, the lock ends with its lease. */
+  release(): Promise<void> {
+    this.#tenure.end();
+    return this.#register.delete();
+  }
+
+  /** Returns or throws when the tenure is over. */
+  async #renew(dueAt: number): Promise<void> {
+    const { leaseMs } = this.#register;
+    for (;;) {
+      await this.#tenure.sleep(Math.max(0, Math.min(dueAt, this.#validUntil) - performance.now()));
+      const sentAt = performance.now();
+      if (!this.held) return;
+      const deadlineMs = Math.min(this.#validUntil - sentAt, Math.max(leaseMs / 3, 1000), DEADLINE_MAX_MS);
+      try {
+        await this.#register.store(true, this.#tenure, deadlineMs);
+      } catch (error) {
+        if (isConflict(error)) return;
+        dueAt = performance.now() + Math.min(leaseMs / 10, RENEW_PAUSE_MAX_MS);
+        continue;
+      }
+      if (!this.held) return;
+      this.#validUntil = sentAt + VALID_PART * leaseMs;
+      dueAt = sentAt + RENEW_PART * leaseMs;
+    }
+  }
+}
+
+function isConflict(error: unknown): boolean {
+  return error instanceof HansaError && error.reason === "CONDITION_FAILED";
+}
