@@ -1,0 +1,493 @@
+//! Makes the suite's calls through the SDK's public API, and converts the replies to JSON.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use hansa_client::{
+    Atomic, Bytes, Call, Change, ChangePage, Changes, Checked, Client, Consistency, Consumer,
+    ConsumerSpec, Cursor, Delivery, Error, Etag, Expect, Failed, Field, Found, Key, Keys, Lock,
+    Page, Paged, Row, Session, Value, Wish, Written,
+};
+use serde_json::{Value as Json, json};
+use tokio::sync::Mutex;
+
+use super::values::{Arguments, from_bytes};
+
+/// What a step runs on.
+#[derive(Clone)]
+pub(super) enum Target {
+    Client(Client),
+    Session(Session),
+    /// A stream and its last page, whose changes are those that no step has taken.
+    Stream(Rc<Mutex<(Changes, ChangePage)>>),
+    /// A worker and the deliveries of its last pull.
+    Worker(Rc<Mutex<(Consumer, Vec<Delivery>)>>),
+    /// `None` if the lock was not acquired or has been released.
+    Lock(Rc<Mutex<Option<Lock>>>),
+}
+
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) result: Json,
+    /// The session, stream, worker or lock that the step created.
+    pub(super) created: Option<Target>,
+}
+
+/// Calls a method that a client and a session have in common.
+macro_rules! call {
+    ($target:expr, $method:ident($($argument:expr),*)) => {
+        match $target {
+            Target::Client(client) => client.$method($($argument),*),
+            Target::Session(session) => session.$method($($argument),*),
+            _ => panic!("the operation needs a client or a session"),
+        }
+    };
+}
+
+pub(super) async fn perform(
+    operation: &str,
+    target: &Target,
+    mut arguments: Arguments,
+) -> Result<Outcome, Error> {
+    let arguments = &mut arguments;
+    let result = match (operation, target) {
+        ("session" | "resume" | "changes" | "watch" | "consumer", Target::Client(client)) => {
+            return Ok(Outcome {
+                result: Json::Null,
+                created: Some(create(operation, client, arguments).await?),
+            });
+        }
+        ("lock", Target::Client(client)) => {
+            let lock = client.lock(arguments.text("keyspace"), key(arguments));
+            let lock = lock.lease(arguments.milliseconds("lease_ms").unwrap());
+            let lock = lock.owner(arguments.optional_text("owner").unwrap_or_default());
+            let wait = arguments.milliseconds("wait_ms").unwrap();
+            let lock = lock.acquire(wait).await?;
+            return Ok(Outcome {
+                result: json!({"acquired": lock.is_some()}),
+                created: Some(Target::Lock(Rc::new(Mutex::new(lock)))),
+            });
+        }
+        ("held", Target::Lock(lock)) => {
+            let lock = lock.lock().await;
+            let lock = lock.as_ref().unwrap();
+            json!({"held": lock.is_held(), "fence": lock.fence()})
+        }
+        ("lost", Target::Lock(lock)) => {
+            lock.lock().await.as_ref().unwrap().lost().await;
+            Json::Null
+        }
+        ("release", Target::Lock(lock)) => {
+            let lock = lock.lock().await.take().unwrap();
+            lock.release().await?;
+            Json::Null
+        }
+        ("export", Target::Session(session)) => {
+            let ahead = arguments.number("ahead").unwrap_or(0);
+            let text = session.export_ahead(ahead).await;
+            json!({"text": text})
+        }
+        ("token", Target::Session(session)) => {
+            let token = session.token().await;
+            json!({"token": from_bytes(&token)})
+        }
+        ("take", Target::Stream(stream)) => {
+            let count = arguments.number("count").unwrap() as usize;
+            let (stream, held) = &mut *stream.lock().await;
+            while held.changes.len() < count {
+                let page = stream.next().await.unwrap()?;
+                held.changes.extend(page.changes);
+                held.cursor = page.cursor;
+            }
+            let changes: Vec<Json> = held.changes.iter().map(change).collect();
+            held.changes.clear();
+            json!({"changes": changes, "cursor": held.cursor.to_string()})
+        }
+        ("create_consumer", Target::Client(client)) => {
+            let spec = ConsumerSpec::new(arguments.text("keyspace"));
+            let spec = spec.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
+            let spec = set(spec, arguments.number("slices"), ConsumerSpec::slices);
+            let name = arguments.text("name");
+            client.create_consumer(&name, &spec).await?;
+            Json::Null
+        }
+        ("delete_consumer", Target::Client(client)) => {
+            client.delete_consumer(&arguments.text("name")).await?;
+            Json::Null
+        }
+        ("consumers", Target::Client(client)) => {
+            let consumers = client.consumers().await?;
+            let names: Vec<String> = consumers.into_iter().map(|it| it.name).collect();
+            json!({"names": names})
+        }
+        ("pull", Target::Worker(worker)) => {
+            let (consumer, pulled) = &mut *worker.lock().await;
+            pulled.clear();
+            while pulled.is_empty() {
+                *pulled = consumer.pull(100, Duration::from_secs(10)).await?;
+            }
+            let one = |it: &Delivery| json!({"attempt": it.attempt, "change": change(&it.change)});
+            let deliveries: Vec<Json> = pulled.iter().map(one).collect();
+            json!({"deliveries": deliveries})
+        }
+        ("ack", Target::Worker(worker)) => {
+            let (consumer, pulled) = &*worker.lock().await;
+            let failed = |it: &Delivery| Failed {
+                handle: it.handle.clone(),
+                after: Some(Duration::from_millis(1)),
+                why: String::new(),
+            };
+            let (done, failed) = match arguments.text("outcome").as_str() {
+                "done" => (pulled.iter().map(|it| it.handle.clone()).collect(), vec![]),
+                "failed" => (vec![], pulled.iter().map(failed).collect()),
+                other => panic!("unknown outcome `{other}`"),
+            };
+            let lost = consumer.ack(done, failed).await?;
+            json!({"lost": lost.len()})
+        }
+        ("get" | "get_unless" | "contains" | "batch_get" | "overlap", _) => {
+            read(operation, target, arguments).await?
+        }
+        ("scan" | "fields" | "members" | "partition_keys", _) => {
+            list(operation, target, arguments).await?
+        }
+        ("clear", _) => {
+            let (keyspace, key) = (arguments.text("keyspace"), arguments.bytes("key"));
+            let call = call!(target, clear(keyspace, key));
+            let call = set(call, arguments.optional_bytes("sort"), Call::sort);
+            let cleared = options(call, arguments).await?;
+            json!({"deleted": cleared.deleted, "receipt": cleared.receipt})
+        }
+        _ => {
+            let call = options(write(operation, target, arguments), arguments);
+            let call = set(call, arguments.milliseconds("ttl_ms"), Call::ttl);
+            let context = arguments.optional_bytes("context").map(Etag);
+            let fenced = set(call, context, Call::context).fenced().await?;
+            let written = fenced.reply;
+            json!({
+                "etag": from_bytes(&written.etag.0),
+                "total": written.total,
+                "fence": fenced.fence,
+                "receipt": written.receipt,
+            })
+        }
+    };
+    let created = None;
+    Ok(Outcome { result, created })
+}
+
+async fn create(
+    operation: &str,
+    client: &Client,
+    arguments: &mut Arguments,
+) -> Result<Target, Error> {
+    let mut stream = match operation {
+        "session" => {
+            let token = arguments.optional_bytes("token").unwrap_or_default();
+            return client.session_from(token).map(Target::Session);
+        }
+        "resume" => return client.resume(&arguments.text("text")).map(Target::Session),
+        "consumer" => {
+            let consumer = client.consumer(arguments.text("keyspace"), arguments.text("name"));
+            return Ok(Target::Worker(Rc::new(Mutex::new((consumer, Vec::new())))));
+        }
+        "watch" => client.watch(arguments.text("keyspace")),
+        _ => client.changes(arguments.text("keyspace")),
+    };
+    stream = set(stream, arguments.optional_bytes("key"), Changes::key);
+    stream = stream.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
+    if let Some(cursor) = arguments.optional_text("cursor") {
+        stream = stream.from(Cursor::new(cursor));
+    }
+    if arguments.flag("keys_only") {
+        stream = stream.keys_only();
+    }
+    stream = match arguments.optional_text("level").as_deref() {
+        None | Some("eventual") => stream,
+        Some("stable") => stream.stable(),
+        Some("strong") => stream.strong(),
+        Some(other) => panic!("unknown stream level `{other}`"),
+    };
+    let first = stream.next().await.unwrap()?;
+    Ok(Target::Stream(Rc::new(Mutex::new((stream, first)))))
+}
+
+async fn read(operation: &str, target: &Target, arguments: &mut Arguments) -> Result<Json, Error> {
+    let keyspace = arguments.text("keyspace");
+    Ok(match operation {
+        "get" => {
+            let call = call!(target, get(keyspace, key(arguments)));
+            let got = options(call, arguments).fenced().await?;
+            let receipt = json!({"receipt": got.reply.receipt});
+            join(found(&got.reply.found, got.fence), receipt)
+        }
+        "get_unless" => {
+            let known = Etag(arguments.bytes("etag"));
+            let call = call!(target, get_unless(keyspace, key(arguments), &known));
+            match options(call, arguments).await? {
+                Checked::Unchanged(_) => json!({"unchanged": true}),
+                Checked::Got(got) => join(found(&got.found, None), json!({"unchanged": false})),
+            }
+        }
+        "contains" => {
+            let element = arguments.bytes("element");
+            let call = call!(target, contains(keyspace, key(arguments), element));
+            let contained = options(call, arguments).await?;
+            json!({"member": contained.member, "receipt": contained.receipt})
+        }
+        "batch_get" => {
+            let keys: Vec<Key> = arguments.list("keys").iter_mut().map(key).collect();
+            let call = call!(target, batch_get(keyspace, keys));
+            let batch = options(call, arguments).fenced().await?;
+            let rows = batch.reply.rows.iter().zip(batch.fence);
+            let rows: Vec<Json> = rows.map(|(row, fence)| found(row, fence)).collect();
+            json!({"rows": rows, "receipt": batch.reply.receipt})
+        }
+        _ => {
+            let (one, other) = (arguments.bytes("key"), arguments.bytes("other_key"));
+            let at_least = arguments.number("at_least").unwrap();
+            let call = call!(target, overlap(keyspace, one, other, at_least));
+            let overlap = options(call, arguments).await?;
+            json!({"common": overlap.common})
+        }
+    })
+}
+
+async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Result<Json, Error> {
+    let keyspace = arguments.text("keyspace");
+    let counts = arguments.flag("count");
+    let call = match operation {
+        "members" => {
+            let call = range(call!(target, members(keyspace, key(arguments))), arguments);
+            if counts {
+                let counted = call.count().await?;
+                return Ok(json!({"count": counted.count}));
+            }
+            let elements = collect(call, |it| it.elements.iter().map(from_bytes).collect()).await?;
+            return Ok(json!({"elements": elements}));
+        }
+        "fields" => call!(target, fields(keyspace, key(arguments))),
+        _ => match arguments.optional_bytes("key") {
+            Some(partition) => {
+                let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
+                call!(target, scan_key(keyspace, Key { partition, sort }))
+            }
+            None => {
+                let prefix = arguments.optional_bytes("key_prefix").unwrap_or_default();
+                call!(target, scan_prefix(keyspace, prefix))
+            }
+        },
+    };
+    let call = range(call, arguments);
+    if counts {
+        let counted = call.count().await?;
+        return Ok(json!({"count": counted.count}));
+    }
+    if operation == "partition_keys" {
+        let keys = |page: Keys| {
+            let rows = page.rows.iter();
+            rows.map(|it| from_bytes(&it.key.partition)).collect()
+        };
+        let keys = collect(call.partition_keys(), keys).await?;
+        return Ok(json!({"keys": keys}));
+    }
+    let rows = if arguments.flag("keys_only") {
+        let rows = |page: Keys| {
+            let rows = page.rows.iter();
+            rows.map(|it| row(&it.key, it.element.as_ref(), it.field.as_ref(), None))
+                .collect()
+        };
+        collect(call.keys_only(), rows).await?
+    } else {
+        collect(call, |page: Page| page.rows.iter().map(scanned).collect()).await?
+    };
+    Ok(json!({"rows": rows}))
+}
+
+async fn collect<R: Paged>(
+    call: Call<R>,
+    items: impl Fn(R) -> Vec<Json>,
+) -> Result<Vec<Json>, Error> {
+    let (mut pages, mut all) = (call.pages(), Vec::new());
+    while let Some(page) = pages.next().await {
+        all.extend(items(page?));
+    }
+    Ok(all)
+}
+
+fn write(operation: &str, target: &Target, arguments: &mut Arguments) -> Call<Written> {
+    let (keyspace, key) = (arguments.text("keyspace"), key(arguments));
+    match operation {
+        "put" => call!(target, put(keyspace, key, arguments.bytes("value"))),
+        "delete" => call!(target, delete(keyspace, key)),
+        "increment" => {
+            let by = arguments.integer("by").unwrap();
+            call!(target, increment(keyspace, key, by))
+        }
+        "add" => call!(target, add(keyspace, key, arguments.bytes("element"))),
+        "remove" => call!(target, remove(keyspace, key, arguments.bytes("element"))),
+        "turn" => call!(target, turn(keyspace, key, arguments.flag("enabled"))),
+        "cas" => {
+            let expect = if arguments.flag("if_absent") {
+                Expect::Absent
+            } else if let Some(etag) = arguments.optional_bytes("if_etag") {
+                Expect::Etag(Etag(etag))
+            } else {
+                Expect::Value(arguments.bytes("if_value"))
+            };
+            let value = arguments.optional_bytes("value");
+            call!(target, cas(keyspace, key, expect, value))
+        }
+        "atomic" => call!(target, atomic(keyspace, atomic(&key, arguments))),
+        _ => panic!("unknown operation `{operation}`"),
+    }
+}
+
+fn atomic(key: &Key, arguments: &mut Arguments) -> Atomic {
+    let mut atomic = Atomic::of(&key.partition);
+    for mut it in arguments.list("changes") {
+        let sort = it.bytes("sort");
+        atomic = if let Some(value) = it.optional_bytes("put") {
+            atomic.put(sort, value)
+        } else if let Some(by) = it.integer("increment") {
+            atomic.increment(sort, by)
+        } else if let Some(element) = it.optional_bytes("add") {
+            atomic.add(sort, element)
+        } else if it.flag("delete") {
+            atomic.delete(sort)
+        } else {
+            atomic.remove(sort, it.bytes("remove"))
+        };
+    }
+    for mut it in arguments.list("conditions") {
+        let sort = it.bytes("sort");
+        atomic = if it.flag("absent") {
+            atomic.if_absent(sort)
+        } else {
+            atomic.if_value(sort, it.bytes("value"))
+        };
+    }
+    let etag = arguments.optional_bytes("if_etag").map(Etag);
+    set(atomic, etag, Atomic::if_etag)
+}
+
+/// Applies a builder method if its argument is present.
+fn set<B, T>(builder: B, value: Option<T>, method: impl FnOnce(B, T) -> B) -> B {
+    match value {
+        Some(value) => method(builder, value),
+        None => builder,
+    }
+}
+
+fn key(arguments: &mut Arguments) -> Key {
+    Key {
+        partition: arguments.bytes("key"),
+        sort: arguments.optional_bytes("sort").unwrap_or_default(),
+    }
+}
+
+fn level(arguments: &mut Arguments) -> Option<Consistency> {
+    Some(match arguments.optional_text("level")?.as_str() {
+        "bounded" => Consistency::Bounded(arguments.milliseconds("max_staleness_ms").unwrap()),
+        name => name.parse().unwrap(),
+    })
+}
+
+fn field(arguments: &mut Arguments) -> Option<Field> {
+    let mut field = Arguments::of(arguments.take("field")?);
+    let name = field.bytes("name");
+    Some(match field.text("type").as_str() {
+        "register" => Field::Register(name),
+        "counter" => Field::Counter(name),
+        "set" => Field::Set(name),
+        "flag" => Field::Flag(name),
+        other => panic!("unknown field type `{other}`"),
+    })
+}
+
+/// Sets the options that all calls have.
+fn options<R>(call: Call<R>, arguments: &mut Arguments) -> Call<R> {
+    let wish = |mut it: Arguments| {
+        let wish = Wish::new(level(&mut it).unwrap());
+        set(wish, it.milliseconds("within_ms"), Wish::within)
+    };
+    let call = call.wishes(arguments.list("wishes").into_iter().map(wish));
+    let call = call.ack_regions(arguments.number("ack_regions").unwrap_or(0) as u8);
+    let call = set(call, level(arguments), Call::level);
+    set(call, field(arguments), Call::field)
+}
+
+/// Sets the options of a scan or a set listing.
+fn range<R: Paged>(call: Call<R>, arguments: &mut Arguments) -> Call<R> {
+    let mut call = options(call, arguments);
+    call = set(call, arguments.number("page_size"), Call::page_size);
+    call = set(call, arguments.optional_bytes("gte"), Call::gte);
+    call = set(call, arguments.optional_bytes("gt"), Call::gt);
+    call = set(call, arguments.optional_bytes("lte"), Call::lte);
+    call = set(call, arguments.optional_bytes("lt"), Call::lt);
+    call = set(call, arguments.number("limit").map(u64::from), Call::limit);
+    if arguments.flag("descending") {
+        call = call.descending();
+    }
+    call
+}
+
+/// Returns an object with the fields of both objects.
+fn join(mut one: Json, other: Json) -> Json {
+    let more = Arguments::of(other).rest();
+    one.as_object_mut().unwrap().extend(more);
+    one
+}
+
+fn content(value: Option<&Value>) -> Json {
+    let (bytes, total, siblings) = match value {
+        Some(Value::Bytes(bytes)) => (Some(from_bytes(bytes)), None, Vec::new()),
+        Some(Value::Total(total)) => (None, Some(*total), Vec::new()),
+        Some(Value::Siblings(values)) => (None, None, values.iter().map(from_bytes).collect()),
+        Some(Value::Member) | None => (None, None, Vec::new()),
+    };
+    json!({"value": bytes, "total": total, "siblings": siblings})
+}
+
+fn found(found: &Found, fence: Option<u64>) -> Json {
+    let about = json!({
+        "found": found.value.is_some(),
+        "etag": from_bytes(&found.etag.0),
+        "expires": found.expires_at.is_some(),
+        "fence": fence,
+    });
+    join(about, content(found.value.as_ref()))
+}
+
+fn row(key: &Key, element: Option<&Bytes>, field: Option<&Field>, value: Option<&Value>) -> Json {
+    let field = field.map(Field::parts);
+    let field = field.map(|(kind, name)| json!({"type": kind, "name": from_bytes(name)}));
+    let position = json!({
+        "key": from_bytes(&key.partition),
+        "sort": from_bytes(&key.sort),
+        "element": element.map(from_bytes),
+        "field": field,
+    });
+    join(position, content(value))
+}
+
+fn scanned(it: &Row) -> Json {
+    let (element, field) = (it.element.as_ref(), it.field.as_ref());
+    let about = json!({"expires": it.expires_at.is_some()});
+    join(row(&it.key, element, field, Some(&it.value)), about)
+}
+
+fn change(it: &Change) -> Json {
+    let (element, field) = (it.element.as_ref(), it.field.as_ref());
+    let about = json!({"kind": it.kind.name(), "current": it.current, "region": it.region});
+    join(row(&it.key, element, field, it.value.as_ref()), about)
+}
+
+pub(super) fn error(error: &Error) -> Json {
+    json!({
+        "reason": error.reason(),
+        "applied": error.applied().name(),
+        "etag": error.etag().map(|it| from_bytes(&it.0)),
+        "current": error.current().map(|it| found(it, error.current_fence())),
+    })
+}
