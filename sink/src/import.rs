@@ -1,20 +1,36 @@
 //! `hansa-sink import`: writes each row of a Parquet file to a keyspace with a put.
+//!
+//! Reading order:
+//!
+//! 1. This file: the two passes over the file. The first pass checks every row, and the second pass writes the rows.
+//! 2. `column.rs`: reads the values of one column.
+//! 3. `text.rs`: converts a value to text according to its logical type.
+//! 4. `overwrites.rs`: detects duplicate keys.
+
+mod column;
+mod overwrites;
+mod text;
 
 use std::collections::HashSet;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use hansa_client::{Bytes, Client, Key};
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
-use parquet::record::{Field, Row};
-use parquet::schema::types::Type;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
+use self::column::{Cells, Column};
+use self::overwrites::Overwrites;
 use crate::connect::ConnectionOptions;
+
+/// The cluster's limit for a partition key and a sort key combined, in bytes.
+const KEY_BYTES_MAX: usize = 4096;
+
+/// The cluster's limit for a value, in bytes.
+const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// How many puts are under way at once: enough to share a node's syncs, and well below the 1024 of one connection.
 const PUTS_MAX: usize = 128;
@@ -58,7 +74,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let (mut rows, reading) = options.table.read();
-    while rows.recv().await.is_some() {}
+    let mut overwrites = Overwrites::default();
+    while let Some((key, _)) = rows.recv().await {
+        overwrites.record(&key);
+    }
+    let warnings = overwrites.into_warnings();
     std::panic::set_hook(usual);
     finish(reading).await.with_context(unread)?;
     let client = options.connection.client().await?;
@@ -72,6 +92,9 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     };
     let count = put(&client, &options, rows).await.with_context(partly)?;
     finish(reading).await.with_context(partly)?;
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
     eprintln!("imported {count} rows into {}", options.into);
     Ok(())
 }
@@ -106,13 +129,8 @@ async fn settle(puts: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
 }
 
 async fn finish(reading: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
-    // The reader of `parquet` panics at types that it does not know, and at some damage.
-    let damaged = |_| {
-        anyhow!(
-            "the file is corrupt or has an unsupported column type: export it again with string, \
-             binary, integer or boolean columns"
-        )
-    };
+    // The `parquet` crate panics on some kinds of damage.
+    let damaged = |_| anyhow!("the file is corrupt: export it again");
     reading.await.map_err(damaged)?
 }
 
@@ -125,84 +143,55 @@ impl ParquetInput {
     fn send(&self, to: &mpsc::Sender<(Key, Bytes)>) -> anyhow::Result<()> {
         let reader = SerializedFileReader::new(File::open(&self.file)?)
             .context("the file is not a complete Parquet file")?;
-        let columns = self.projection(reader.metadata().file_metadata().schema())?;
-        let unread = "the file is corrupt or uses unsupported compression: export it again with Snappy or \
-             Zstandard";
-        for (number, row) in (1_u64..).zip(reader.get_row_iter(Some(columns))?) {
-            let row = self
-                .key_and_value(&row.context(unread)?)
-                .with_context(|| format!("row {number}"))?;
-            if to.blocking_send(row).is_err() {
-                break;
+        let schema = reader.metadata().file_metadata().schema_descr();
+        let key = Column::find_key(schema, &self.key)?;
+        let sort = self.sort.as_ref().map(|it| Column::find_key(schema, it));
+        let (sort, value) = (sort.transpose()?, Column::find(schema, &self.value)?);
+        let mut number = 0_u64;
+        for index in 0..reader.num_row_groups() {
+            let group = reader.get_row_group(index)?;
+            let (mut keys, mut values) = (key.cells(&*group)?, value.cells(&*group)?);
+            let mut sorts = sort.as_ref().map(|it| it.cells(&*group)).transpose()?;
+            for _ in 0..group.metadata().num_rows() {
+                number += 1;
+                let row = self.row(&mut keys, sorts.as_mut(), &mut values);
+                let row = row.with_context(|| format!("row {number}"))?;
+                if to.blocking_send(row).is_err() {
+                    return Ok(());
+                }
             }
         }
         Ok(())
     }
 
-    /// The columns that are named; the others may be of any type.
-    fn projection(&self, schema: &Type) -> anyhow::Result<Type> {
-        let wanted: Vec<&str> = [&self.key, &self.value]
-            .into_iter()
-            .chain(&self.sort)
-            .map(String::as_str)
-            .collect();
-        let there: Vec<&str> = schema.get_fields().iter().map(|it| it.name()).collect();
-        for name in &wanted {
-            ensure!(
-                there.contains(name),
-                "the file has no column {name:?}: use one of {}",
-                there.join(", ")
-            );
-        }
-        let fields = schema
-            .get_fields()
-            .iter()
-            .filter(|it| wanted.contains(&it.name()));
-        Ok(Type::group_type_builder(schema.name())
-            .with_fields(fields.map(Arc::clone).collect())
-            .build()?)
-    }
-
-    fn key_and_value(&self, row: &Row) -> anyhow::Result<(Key, Bytes)> {
-        let partition = cell(row, &self.key)?;
+    /// Reads the next row, and checks it against the cluster's size limits.
+    fn row(
+        &self,
+        keys: &mut Cells<'_>,
+        sorts: Option<&mut Cells<'_>>,
+        values: &mut Cells<'_>,
+    ) -> anyhow::Result<(Key, Bytes)> {
+        let partition = keys.read()?;
         ensure!(
             !partition.is_empty(),
             "column {:?} is empty, but a partition key cannot be empty: remove such rows",
             self.key
         );
-        let sort = self
-            .sort
-            .as_ref()
-            .map(|it| cell(row, it))
-            .transpose()?
-            .unwrap_or_default();
-        Ok((Key { partition, sort }, cell(row, &self.value)?))
+        let sort = sorts.map(Cells::read).transpose()?.unwrap_or_default();
+        let key_bytes = partition.len() + sort.len();
+        ensure!(
+            key_bytes <= KEY_BYTES_MAX,
+            "the key, with its sort key, has {key_bytes} bytes, but the limit is {KEY_BYTES_MAX} \
+             bytes: shorten or remove such rows"
+        );
+        let value = values.read()?;
+        ensure!(
+            value.len() <= VALUE_BYTES_MAX,
+            "column {:?} has {} bytes, but the limit for a value is {VALUE_BYTES_MAX} bytes: \
+             shorten or remove such rows",
+            self.value,
+            value.len()
+        );
+        Ok((Key { partition, sort }, value))
     }
-}
-
-/// Only types with one obvious spelling are taken: a key that is spelled another way is another key.
-fn cell(row: &Row, column: &str) -> anyhow::Result<Bytes> {
-    let field = row.get_column_iter().find(|(name, _)| *name == column);
-    Ok(match field.map(|(_, field)| field) {
-        Some(Field::Str(text)) => text.clone().into(),
-        Some(Field::Bytes(bytes)) => Bytes::copy_from_slice(bytes.data()),
-        Some(
-            plain @ (Field::Bool(_)
-            | Field::Byte(_)
-            | Field::Short(_)
-            | Field::Int(_)
-            | Field::Long(_)
-            | Field::UByte(_)
-            | Field::UShort(_)
-            | Field::UInt(_)
-            | Field::ULong(_)),
-        ) => plain.to_string().into(),
-        Some(Field::Null) | None => {
-            bail!("column {column:?} is null: remove such rows or fill in a value")
-        }
-        Some(_) => bail!(
-            "column {column:?} is not a string, binary, integer or boolean column: cast it to a \
-             string"
-        ),
-    })
 }

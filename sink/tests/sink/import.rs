@@ -46,7 +46,16 @@ async fn a_file_is_imported_whole_or_refused_whole() {
             "cast it to a string",
         ),
         ("'' AS user, 'a' AS segment", "snappy", "is empty"),
-        ("i AS user, 'a' AS segment", "gzip", "Snappy or Zstandard"),
+        (
+            "i AS user, repeat('x', if(i = 599, 1048577, 1)) AS segment",
+            "snappy",
+            "row 600: column \"segment\" has 1048577 bytes",
+        ),
+        (
+            "if(i = 599, repeat('x', 4097), i::VARCHAR) AS user, 'a' AS segment",
+            "snappy",
+            "row 600: the key, with its sort key, has 4097 bytes",
+        ),
     ] {
         let (code, said) = import(select, compression, "profiles");
         assert!(
@@ -59,12 +68,30 @@ async fn a_file_is_imported_whole_or_refused_whole() {
     let select = "i // 2 AS user, 's' || i AS segment, [i] AS other";
     let (code, said) = import(select, "snappy", "nowhere");
     assert!(code == Some(1) && said.contains("nowhere"), "{said}");
-    for compression in ["snappy", "zstd"] {
-        assert_eq!(
-            import(select, compression, "profiles"),
-            (Some(0), "imported 600 rows into profiles\n".to_owned())
-        );
+    for compression in ["gzip", "zstd"] {
+        let (code, said) = import(select, compression, "profiles");
+        assert_eq!(code, Some(0), "{said}");
+        for part in [
+            "row 2 overwrites 1, row 4 overwrites 3",
+            "and 290 more",
+            "\nimported 600 rows into profiles\n",
+        ] {
+            assert!(said.contains(part), "{said}");
+        }
     }
+    let typed = "printf('00112233-4455-6677-8899-%012x', i)::UUID AS user, \
+                 '2024-01-31 12:00:00.123456789'::TIMESTAMP_NS AS segment";
+    assert_eq!(
+        import(typed, "snappy", "profiles"),
+        (Some(0), "imported 600 rows into profiles\n".to_owned())
+    );
+    assert_eq!(
+        world
+            .get("00112233-4455-6677-8899-0000000000ff")
+            .await
+            .as_deref(),
+        Some("2024-01-31T12:00:00.123456789")
+    );
     for user in 0..300 {
         assert_eq!(
             world.get(&user.to_string()).await,
