@@ -81,11 +81,9 @@ pub struct Record {
 }
 
 impl Record {
-    /// Since when a row holds nothing, if it is deleted or ends by itself, and may be forgotten then. What siblings remember of replaced
-    /// values is needed as long as somebody may write with an old context.
+    /// The time from which the row is absent, if it is deleted or expires and tombstone collection may remove it.
     pub(crate) fn ends(&self) -> Option<Hlc> {
-        let forgettable = matches!(self.state, State::Register(_) | State::Element(_));
-        let ends = forgettable && !self.state.is_found(Hlc(u64::MAX));
+        let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
         ends.then(|| self.touched.newest().max(self.state.expires_at()))
     }
 

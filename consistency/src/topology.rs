@@ -74,7 +74,7 @@ pub struct Keyspace {
     pub shards: u16,
     /// Whether writes of different levels may meet on one key.
     pub mixing: Mixing,
-    /// Registers: how long what is written lives where the write does not say; `None` for ever.
+    /// The time to live of registers, counters and set elements; `None` if they do not expire. A register's write can override it.
     pub ttl: Option<Duration>,
 }
 

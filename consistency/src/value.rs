@@ -25,6 +25,7 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `counter.rs` | Counters |
+//! | `expiring.rs` | Time to live for counters and set elements |
 //! | `quota.rs` | Quotas |
 //! | `distinct.rs` | Distinct counts |
 //! | `siblings.rs` | Multi-value registers |
@@ -45,6 +46,7 @@ mod causal_history;
 mod chains;
 mod counter;
 mod distinct;
+mod expiring;
 mod quota;
 mod siblings;
 
@@ -53,6 +55,8 @@ pub use causal_history::CausalHistory;
 pub use causal_history::CausalHistory as Lineage;
 pub use counter::Counter;
 pub use distinct::Distinct;
+use expiring::AddExpiries;
+pub(crate) use expiring::{Update, Writer};
 pub use quota::Quota;
 pub use siblings::{Seen, Siblings, Unwritable};
 
@@ -90,6 +94,8 @@ pub struct Element {
     removed: VClock<Origin>,
     /// The highest removed strong version.
     removed_strong: u32,
+    /// When the live adds expire.
+    expiries: AddExpiries,
 }
 
 /// The state of one row, or a change of it.
@@ -109,8 +115,12 @@ pub enum State {
     Siblings(Siblings),
 }
 
-/// Stands behind a register's version when its value has expired: above that version and below every later one.
+/// Follows the etag of an expired row. For a register, the result sorts above that version and below every later one.
 const EXPIRED: u8 = 1;
+
+/// Flags in the encoding of an element. `HAS_EXPIRIES` exists from stored format 3 on.
+const HAS_STRONG_ADD: u8 = 1;
+const HAS_EXPIRIES: u8 = 2;
 
 /// A counter's total would leave the range of its type. Nothing was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -137,15 +147,17 @@ impl State {
         })
     }
 
-    /// When a register's value ends; [`Hlc::ZERO`] for never, and for other types.
+    /// When the row expires, or [`Hlc::ZERO`] for never.
     pub fn expires_at(&self) -> Hlc {
         match self {
             State::Register(register) => register.val.expires_at,
+            State::Counter(counter) => counter.expires_at(),
+            State::Element(element) => element.expires_at(),
             _ => Hlc::ZERO,
         }
     }
 
-    /// Whether a register's value has ended at this moment: it is shown as absent.
+    /// Whether the row has expired at this moment, so that it is shown as absent.
     pub fn is_expired(&self, at: Hlc) -> bool {
         let ends = self.expires_at();
         ends != Hlc::ZERO && ends <= at
@@ -230,11 +242,11 @@ impl State {
         }
     }
 
-    /// The version that is shown at this moment. An expired register has another one than while its value lived: whoever saw
-    /// that must not take the row for unchanged.
+    /// The version that is shown at this moment. Expiry changes it, so that a client can detect the expiry.
     pub fn etag_at(&self, at: Hlc) -> Bytes {
         match self.stamp() {
             Some(stamp) => State::etag_of(stamp, self.is_expired(at)),
+            None if self.is_expired(at) => [&self.etag()[..], &[EXPIRED]].concat().into(),
             None => self.etag(),
         }
     }
@@ -272,11 +284,14 @@ impl State {
         }
     }
 
-    /// A digest of the canonical encoding. Of an element the live adds count: what a replica remembers of removed ones
-    /// depends on what it has forgotten.
+    /// A digest of the canonical encoding. It omits removed adds and the earlier runs of an expiring counter, because a replica
+    /// that has collected the row's tombstone no longer has them.
     pub fn digest(&self) -> u128 {
         let live = match self {
             State::Element(element) => State::Element(element.live()).to_record(),
+            State::Counter(counter) if self.has_expiry() => {
+                State::Counter(counter.without_earlier_runs()).to_record()
+            }
             _ => self.to_record(),
         };
         xxhash_rust::xxh3::xxh3_128(&live)
@@ -317,6 +332,16 @@ impl State {
         matches!(self, State::Counter(counter) if counter.has_reset())
     }
 
+    /// Whether tombstone collection may remove the row once it is deleted or expired.
+    pub(crate) fn is_collectable(&self) -> bool {
+        match self {
+            State::Register(_) | State::Element(_) => true,
+            State::Counter(counter) => counter.is_collectable(),
+            // Siblings must remember replaced values for as long as a client may write with an old context.
+            State::Distinct(_) | State::Quota(_) | State::Siblings(_) => false,
+        }
+    }
+
     /// The change that deletes a counter whose row is in state `observed`.
     pub(crate) fn counter_reset(observed: Option<&State>) -> State {
         State::Counter(match observed {
@@ -325,7 +350,7 @@ impl State {
         })
     }
 
-    /// Whether an element is in the set; `false` for other types.
+    /// Whether an element has a live add, expired or not; `false` for other types.
     pub fn present(&self) -> bool {
         matches!(self, State::Element(element) if element.is_live())
     }
@@ -334,9 +359,9 @@ impl State {
     pub fn is_found(&self, at: Hlc) -> bool {
         match self {
             State::Register(register) => register.val.value.is_some() && !self.is_expired(at),
-            State::Counter(counter) => !counter.is_deleted(),
+            State::Counter(counter) => !counter.is_deleted() && !self.is_expired(at),
             State::Distinct(_) | State::Quota(_) => true,
-            State::Element(element) => element.is_live(),
+            State::Element(element) => element.is_live() && !self.is_expired(at),
             State::Siblings(siblings) => !siblings.is_empty(),
         }
     }
@@ -411,6 +436,7 @@ impl Element {
         Element {
             adds: self.adds.clone(),
             strong_add: self.strong_add,
+            expiries: self.expiries.of_live_adds(),
             ..Element::default()
         }
     }
@@ -425,6 +451,7 @@ impl Element {
                 seq: *seq,
             })
         });
+        self.drop_expired_adds();
         self
     }
 
@@ -460,6 +487,8 @@ impl Element {
             .retain(|origin, seq| removed.get(origin) < *seq);
         let removed_strong = self.removed_strong;
         self.strong_add = self.strong_add.filter(|dot| dot.0 > removed_strong);
+        self.expiries.merge(&other.expiries);
+        self.drop_expired_adds();
         before != *self
     }
 }
@@ -480,7 +509,7 @@ impl Encode for Actor {
 }
 
 impl Actor {
-    /// Decodes the rest of an actor whose tag was already read. Tag 2 is taken by the encoding of [`Counter`].
+    /// Decodes the rest of an actor whose tag was already read. Tags 2 and 3 are taken by the encoding of [`Counter`].
     fn decode_tagged(tag: u8, input: &mut Decoder) -> Decoded<Actor> {
         match tag {
             0 => Ok(Actor::Strong),
@@ -505,7 +534,9 @@ fn get_clock<A: Encode + Ord + Clone + std::fmt::Debug>(input: &mut Decoder) -> 
 impl Encode for Element {
     fn encode(&self, out: &mut Encoder) {
         put_clock(out, &self.adds);
-        out.bool(self.strong_add.is_some());
+        let has_expiries = !self.expiries.is_empty();
+        let strong_flag = self.strong_add.map_or(0, |_| HAS_STRONG_ADD);
+        out.u8(strong_flag | if has_expiries { HAS_EXPIRIES } else { 0 });
         if let Some((version, ballot, index)) = self.strong_add {
             out.number(u64::from(version));
             out.put(&ballot);
@@ -513,10 +544,17 @@ impl Encode for Element {
         }
         put_clock(out, &self.removed);
         out.number(u64::from(self.removed_strong));
+        if has_expiries {
+            out.put(&self.expiries);
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<Element> {
         let adds = get_clock(input)?;
-        let strong_add = match input.bool("strong add")? {
+        let flags = input.u8("strong add")?;
+        if flags > (HAS_STRONG_ADD | HAS_EXPIRIES) {
+            return Err(DecodeError::Malformed { what: "strong add" });
+        }
+        let strong_add = match flags & HAS_STRONG_ADD != 0 {
             true => Some((
                 input.small("strong version")?,
                 input.get()?,
@@ -524,12 +562,19 @@ impl Encode for Element {
             )),
             false => None,
         };
-        Ok(Element {
+        let mut element = Element {
             adds,
             strong_add,
             removed: get_clock(input)?,
             removed_strong: input.small("strong version")?,
-        })
+            expiries: AddExpiries::default(),
+        };
+        if flags & HAS_EXPIRIES != 0 {
+            element.expiries = input.get()?;
+            // The input may come from a backup file, so it is not trusted to list only live adds.
+            element.drop_expired_adds();
+        }
+        Ok(element)
     }
 }
 

@@ -36,14 +36,14 @@ impl Ends {
     /// [`ChangesError`] where they are too many, or one is damaged.
     pub fn find(store: &dyn Reader, resolved: &Resolved) -> Result<Ends, ChangesError> {
         let (mut ends, mut outcome) = (Ends::default(), Ok(()));
-        let value_type = resolved
-            .topology
-            .keyspace(resolved.keyspace)
-            .map(|it| it.value_type);
-        let may_end = matches!(
-            value_type,
-            Some(ValueType::Register | ValueType::Map | ValueType::Bundle)
-        );
+        let keyspace = resolved.topology.keyspace(resolved.keyspace);
+        let may_end = keyspace.is_some_and(|it| {
+            let has_registers = matches!(
+                it.value_type,
+                ValueType::Register | ValueType::Map | ValueType::Bundle
+            );
+            has_registers || it.ttl.is_some()
+        });
         for shard in resolved.shards.iter().filter(|_| may_end) {
             let end = shard.end();
             store.scan(

@@ -90,6 +90,8 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         "configuration version" | "roster version" => out.number(random.number()),
         // A configuration stores former nodes only once rebalancing has set this version.
         "version" => out.number(1 + roll),
+        // The tag of an actor, of a reset or of expiring updates.
+        "counter item" => out.u8(random.below(4) as u8),
         // The tag of a page.
         "transfer message" if roll < 50 => out.u8(0x80),
         // In a list, 256 marks the moment of a context or a read-only region.

@@ -15,6 +15,8 @@ use crate::register::Alteration;
 use crate::request::{Command, Level, Reason, Refusal, Request, usage, usage_of_field};
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
 
+const BUNDLE_LEVEL: &str = "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus";
+
 /// Whether the keyspace knows the command at this level, and every field is in its bounds. Of atomic writes `atomic` knows.
 pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusal> {
     let command = &request.command;
@@ -29,8 +31,7 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
     if request.ttl.is_some() && holds != Some(ValueType::Register) {
         return refuse(
             Reason::WrongType,
-            "only registers support a time to live; other types merge writes from all regions, and those writes cannot \
-             expire individually",
+            "only registers support a time to live on a write; for counters, sets and maps, set `ttl` on the keyspace",
         );
     }
     if !command.fits(holds) {
@@ -78,10 +79,14 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
             Reason::LevelNotSupported,
             "compare-and-set requires level strong",
         ),
-        (Command::Alter(..), Level::Eventual | Level::Session) => refuse(
-            Reason::LevelNotSupported,
-            "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus",
-        ),
+        (Command::Alter(..), Level::Eventual | Level::Session) => {
+            refuse(Reason::LevelNotSupported, BUNDLE_LEVEL)
+        }
+        (Command::Delete(row), Level::Eventual | Level::Session)
+            if keyspace.holds(row) == Some(ValueType::Bundle) =>
+        {
+            refuse(Reason::LevelNotSupported, BUNDLE_LEVEL)
+        }
         (Command::Increment(..), Level::Strong) if keyspace.value_type == ValueType::Quota => {
             refuse(
                 Reason::LevelNotSupported,
@@ -142,7 +147,7 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
             "the page size must be between 1 and {SCAN_ROWS_MAX} rows, but is {}",
             scan.limit
         )),
-        Command::Scan(scan) if scan.from.get(..4) != Some(&command.shard().prefix()) => {
+        Command::Scan(scan) if !scan.starts_in_its_shard() => {
             invalid("the scan range does not belong to a shard of the keyspace".into())
         }
         _ => Ok(()),
@@ -202,7 +207,7 @@ fn check_sibling(command: &Command) -> Result<(), Refusal> {
     }
 }
 
-/// How long the value that a request writes to a register lives; `None` for ever.
+/// The time to live of the row that a request writes, or `None` if the row does not expire.
 pub(crate) fn ttl_of(topology: &Topology, request: &Request) -> Option<Duration> {
     let keyspace = topology.keyspace(request.command.shard().keyspace);
     let keyspace = keyspace.filter(|_| !request.command.row().is_some_and(Row::is_internal));

@@ -25,12 +25,14 @@
 //! | `retries.rs` | Deduplication of retried writes |
 //! | `atomic.rs` | Atomic writes to several rows |
 //! | `siblings.rs` | Writes to multi-value registers |
+//! | `expiring.rs` | Writes to counters and elements that have a time to live |
 //! | `escrow.rs` | Quotas: spending the local share and requesting more |
 //! | `spreading.rs` | Quotas: spreading shares across regions in the background |
 //! | `merge.rs` | Restoring rows from a backup |
 
 pub(super) mod atomic;
 pub(super) mod escrow;
+mod expiring;
 pub(super) mod local;
 pub(super) mod merge;
 pub(super) mod retries;

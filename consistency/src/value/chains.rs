@@ -70,6 +70,7 @@ impl Element {
             strong_add,
             mut removed,
             removed_strong,
+            expiries,
         } = self;
         // They went away as strong versions.
         let come_home = |clock: &mut VClock<Origin>| clock.dots.remove(&ours).unwrap_or(0) as u32;
@@ -86,6 +87,7 @@ impl Element {
             strong_add: (added > 0).then_some((added, Ballot::ZERO, 0)),
             removed,
             removed_strong: removed_here,
+            expiries: expiries.with_actors(|actor| moved(actor, theirs, ours)),
         }
     }
 }

@@ -8,14 +8,22 @@
 //!
 //! The reset is never garbage-collected. An actor continues from its old totals, and a backup may contain them, so removing the
 //! reset would bring the deleted increments back.
+//!
+//! Updates with a time to live are stored separately (`expiring/counter.rs`). A counter that has only such updates is
+//! garbage-collected after it expires.
 
 use crdts::VClock;
 
+use super::expiring::Contributions;
 use super::{Actor, Overflow, get_clock, join, put_clock, raise};
-use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::clock::Hlc;
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 
 /// Takes the place of an actor's tag in the encoding, and introduces the reset. It exists from stored format 3 on.
 const RESET_TAG: u8 = 2;
+
+/// Introduces the updates that have a time to live in the same way.
+const EXPIRING_TAG: u8 = 3;
 
 /// The sums of each actor's increments and decrements.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -56,10 +64,12 @@ pub struct Counter {
     totals: Totals,
     /// The totals that deletes have observed, or `None` before the first delete. It never exceeds `totals`.
     reset: Option<Box<Totals>>,
+    /// The updates that have a time to live. `totals` and `reset` do not include them.
+    pub(super) expiring: Contributions,
 }
 
 impl Counter {
-    /// One actor's totals of increments and decrements, including those that were deleted.
+    /// One actor's totals of increments and decrements without a time to live, including those that were deleted.
     pub fn totals(&self, actor: Actor) -> (u64, u64) {
         (self.totals.up.get(&actor), self.totals.down.get(&actor))
     }
@@ -96,13 +106,45 @@ impl Counter {
     pub fn reset_observed(&self) -> Counter {
         Counter {
             totals: self.totals.clone(),
-            reset: Some(Box::new(self.totals.clone())),
+            reset: (!self.is_collectable()).then(|| Box::new(self.totals.clone())),
+            expiring: self.expiring.reset_observed(),
+        }
+    }
+
+    /// Whether the counter has updates without a time to live that no delete has observed. Such a counter does not expire.
+    pub(super) fn is_permanent(&self) -> bool {
+        match self.reset.as_deref() {
+            Some(reset) => *reset != self.totals,
+            None => self.totals != Totals::default(),
+        }
+    }
+
+    /// When the counter expires, or [`Hlc::ZERO`] for never.
+    pub(super) fn expires_at(&self) -> Hlc {
+        match self.expiring.is_empty() || self.is_permanent() {
+            true => Hlc::ZERO,
+            false => self.expiring.end(),
+        }
+    }
+
+    /// Whether all writes to the counter had a time to live.
+    pub(super) fn is_collectable(&self) -> bool {
+        !self.expiring.is_empty() && self.reset.is_none() && !self.is_permanent()
+    }
+
+    /// The same counter without the updates that expired before its last run.
+    pub(super) fn without_earlier_runs(&self) -> Counter {
+        Counter {
+            totals: self.totals.clone(),
+            reset: self.reset.clone(),
+            expiring: self.expiring.last_run(),
         }
     }
 
     /// Whether the counter was deleted, and every update was observed by a delete.
     pub fn is_deleted(&self) -> bool {
-        self.reset.as_deref() == Some(&self.totals)
+        let was_written = self.has_reset() || !self.expiring.is_empty();
+        was_written && !self.is_permanent() && self.expiring.is_deleted()
     }
 
     /// Whether the counter holds a reset, which requires stored format 3.
@@ -110,13 +152,13 @@ impl Counter {
         self.reset.is_some()
     }
 
-    /// The value.
+    /// The value, whether or not the counter has expired.
     ///
     /// # Errors
     /// [`Overflow`] when it is outside 64 bits.
     pub fn total(&self) -> Result<i64, Overflow> {
         let deleted = self.reset.as_deref().map_or(0, Totals::sum);
-        i64::try_from(self.totals.sum() - deleted).map_err(|_| Overflow)
+        i64::try_from(self.totals.sum() - deleted + self.expiring.sum()).map_err(|_| Overflow)
     }
 
     /// Adds the other's totals onto these: what an additive entry would do. Only mutants call it.
@@ -136,11 +178,13 @@ impl Counter {
         Counter {
             totals: self.totals.with_actors(&rename),
             reset: reset.map(|reset| Box::new(reset.with_actors(&rename))),
+            expiring: self.expiring.with_actors(&rename),
         }
     }
 
     pub(super) fn merge(&mut self, other: &Counter) -> bool {
         let mut changed = self.totals.merge(&other.totals);
+        changed |= self.expiring.merge(&other.expiring);
         if let Some(theirs) = &other.reset {
             changed |= self.reset.is_none();
             changed |= self.reset.get_or_insert_default().merge(theirs);
@@ -149,12 +193,13 @@ impl Counter {
     }
 }
 
-/// The list of increments by actor, then the list of decrements. A reset is an additional item at the end of the first list, so
-/// a counter without a reset has the same bytes in every stored format.
+/// The list of increments by actor, then the list of decrements. The reset and the expiring updates are additional items at the
+/// end of the first list, so a counter without them has the same bytes in every stored format.
 impl Encode for Counter {
     fn encode(&self, out: &mut Encoder) {
         let up = &self.totals.up.dots;
-        out.number(up.len() as u64 + u64::from(self.has_reset()));
+        let has_expiring = !self.expiring.is_empty();
+        out.number(up.len() as u64 + u64::from(self.has_reset()) + u64::from(has_expiring));
         for (actor, total) in up {
             out.put(actor);
             out.number(*total);
@@ -164,6 +209,10 @@ impl Encode for Counter {
             put_clock(out, &reset.up);
             put_clock(out, &reset.down);
         }
+        if has_expiring {
+            out.u8(EXPIRING_TAG);
+            out.put(&self.expiring);
+        }
         put_clock(out, &self.totals.down);
     }
 
@@ -171,8 +220,14 @@ impl Encode for Counter {
         let mut counter = Counter::default();
         let items: u32 = input.small("clock")?;
         for item in 1..=items {
-            let tag = input.u8("actor")?;
-            if tag == RESET_TAG && item == items {
+            let tag = input.u8("counter item")?;
+            if tag == EXPIRING_TAG && item == items {
+                counter.expiring = input.get()?;
+            } else if tag > EXPIRING_TAG || counter.has_reset() {
+                return Err(DecodeError::Malformed {
+                    what: "counter item",
+                });
+            } else if tag == RESET_TAG && items - item <= 1 {
                 let (up, down) = (get_clock(input)?, get_clock(input)?);
                 counter.reset = Some(Box::new(Totals { up, down }));
             } else {

@@ -183,7 +183,7 @@ fn topology_problems_name_line_and_field() {
         ),
         (
             "type = \"set\"",
-            "type = \"set\"\nttl = \"30s\"",
+            "type = \"distinct\"\nttl = \"30s\"",
             "keyspaces[2].ttl: keyspace `carts` is not of type register",
         ),
         (

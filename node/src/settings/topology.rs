@@ -321,12 +321,19 @@ fn word_problems(field: &str, keyspace: &KeyspaceSettings) -> Vec<Problem> {
 
 fn ttl_problem(field: &str, keyspace: &KeyspaceSettings) -> Option<Problem> {
     let word = keyspace.ttl.as_deref()?;
-    let registers =
-        value_type_from(&keyspace.value_type).is_none_or(|it| it == ValueType::Register);
-    let (what, advice) = match (registers, ttl_from(word)) {
+    let may_expire = value_type_from(&keyspace.value_type).is_none_or(|it| {
+        matches!(
+            it,
+            ValueType::Register | ValueType::Counter | ValueType::Set | ValueType::Map
+        )
+    });
+    let (what, advice) = match (may_expire, ttl_from(word)) {
         (false, _) => (
-            format!("keyspace `{}` is not of type register", keyspace.name),
-            "remove `ttl`, because only registers support a time to live",
+            format!(
+                "keyspace `{}` is not of type register, counter, set or map",
+                keyspace.name
+            ),
+            "remove `ttl`, because only these types support a time to live",
         ),
         (true, None) => (
             format!("`{word}` is not a valid value"),

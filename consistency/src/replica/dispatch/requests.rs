@@ -85,6 +85,7 @@ impl Replica {
             Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
             _ => admission::check(&self.topology, request),
         }?;
+        self.check_expiry_format(&request.command)?;
         self.admit_if_recoverable(request)?;
         let shard = request.command.shard();
         let local_read = request.command.is_read() && request.level != Level::Strong;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::key::{Row, ShardId};
+use crate::key::{Order, Row, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -115,16 +115,26 @@ impl Replica {
         let (mut visited, mut bytes) = (0, 0);
         let mut next = None;
         let mut damage = None;
-        let skips = self.rules.broken(Mutant::PageSkipsRow);
+        let range = scan.range();
+        let order = match self.rules.broken(Mutant::DescendingScanAscends) {
+            true => Order::Ascending,
+            false => scan.order(),
+        };
+        let skips = match order {
+            Order::Ascending => self.rules.broken(Mutant::PageSkipsRow),
+            Order::Descending => self.rules.broken(Mutant::DescendingPageSkipsRow),
+        };
         let teaches = !self.rules.broken(Mutant::PageNotInToken);
         let covers_omitted = !self.rules.broken(Mutant::OmittedRowNotInToken);
         let moment = self.moment_for(turn, request);
         let mut visit = |key: &[u8], value: Bytes| {
             // Most of them may be deleted, and whoever else asks waits meanwhile.
             if rows.len() >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX {
-                let mut from = key.to_vec();
-                from.extend(skips.then_some(0));
-                next = Some(from.into());
+                next = Some(match order {
+                    Order::Ascending if skips => Order::Descending.position_of(key),
+                    Order::Descending if skips => Order::Ascending.position_of(key),
+                    order => order.position_of(key),
+                });
                 return ControlFlow::Break(());
             }
             visited += 1;
@@ -145,7 +155,7 @@ impl Replica {
                 }
             }
         };
-        turn.scan(Family::Data, &scan.from, &scan.to, &mut visit)
+        turn.scan_ordered(Family::Data, range.start(), range.end(), order, &mut visit)
             .map_err(|damage| self.meet_damage(turn, damage))?;
         if let Some(damage) = damage {
             return Err(self.meet_damage(turn, damage));
@@ -300,6 +310,9 @@ impl Replica {
         dot: Dot,
         hlc: Hlc,
     ) -> Result<State, Refusal> {
+        if let Some(change) = self.expiring_change(request, before, dot, hlc) {
+            return change;
+        }
         let register = |value: Option<Bytes>| {
             let stamp = Stamp {
                 strong_version: before.map_or(0, State::strong_version),

@@ -25,11 +25,11 @@ impl Replica {
     pub(crate) fn check_merge_format(&self, command: &Command) -> Result<(), Refusal> {
         if let Command::Merge(_, cluster, state) = command
             && *cluster != self.topology.cluster
-            && state.has_reset()
+            && (state.has_reset() || state.has_expiry())
             && !self.writes_format_3()
         {
-            let message = "the backup contains a counter that was deleted, which requires stored format 3, so the row was not \
-                restored; upgrade and start every node of this cluster, then run the restore again";
+            let message = "the backup contains a deleted counter, or a counter or element with a time to live, which requires \
+                stored format 3, so the row was not restored; upgrade and start every node of this cluster, then run the restore again";
             return Err(Refusal::not_applied(Reason::Invalid, message));
         }
         Ok(())
@@ -37,9 +37,15 @@ impl Replica {
 
     /// Whether a row of a backup may come in; any other command may. Later writes of this node lie above its stamp.
     pub(crate) fn admit_merge(&mut self, command: &Command) -> Result<(), Refusal> {
-        let Command::Merge(_, _, state) = command else {
+        let Command::Merge(row, _, state) = command else {
             return Ok(());
         };
+        let keyspace = self.topology.keyspace(row.shard().keyspace);
+        if state.has_expiry() && keyspace.is_some_and(|it| it.ttl.is_none()) {
+            let message = "the backup contains a counter or element with a time to live, but the keyspace has none, so the row was \
+                not restored; set `ttl` on the keyspace, then run the restore again";
+            return Err(Refusal::not_applied(Reason::Invalid, message));
+        }
         if state.size() > VALUE_BYTES_MAX {
             let message = format!(
                 "the backup contains a value that exceeds the limit of {VALUE_BYTES_MAX} bytes"
@@ -50,15 +56,7 @@ impl Replica {
             let message = "the backup contains a row whose strong version number is out of range";
             return Err(Refusal::not_applied(Reason::Invalid, message));
         }
-        let written = match state {
-            State::Register(register) => register.marker.hlc,
-            State::Counter(_)
-            | State::Quota(_)
-            | State::Element(_)
-            | State::Distinct(_)
-            | State::Siblings(_) => Hlc::ZERO,
-        };
-        self.clock.adopt(written).map_err(|ahead| {
+        self.clock.adopt(state.written_at()).map_err(|ahead| {
             let message = format!(
                 "the backup contains a row with {ahead}; correct this node's clock, or restore the backup after that time \
                  has passed"
@@ -144,21 +142,36 @@ impl Replica {
                 }
                 State::Register(register)
             }
-            State::Element(element) => self.element_at_home(shard, element, dot),
+            State::Element(element) => self.element_at_home(shard, record, element, dot),
             state => state,
         }
     }
 
-    fn element_at_home(&self, shard: ShardId, element: Element, dot: Dot) -> State {
+    fn element_at_home(
+        &self,
+        shard: ShardId,
+        record: Option<&Record>,
+        element: Element,
+        dot: Dot,
+    ) -> State {
         let held = self.shards.get(&shard);
         let applied = |dot: Dot| held.is_some_and(|held| held.applied(dot.origin) >= dot.seq);
         let late = |dot: Dot| self.came_late(shard, dot);
         let added = element.adds().any(late);
+        // The new add replaces this node's earlier adds, so it must not expire before them.
+        let stored = record.map(|it| &it.state).filter(|it| it.present());
+        let expiries = [Some(element.expires_at()), stored.map(State::expires_at)];
+        let is_permanent = expiries.contains(&Some(Hlc::ZERO));
+        let expiry = expiries
+            .into_iter()
+            .flatten()
+            .max()
+            .filter(|_| !is_permanent);
         let known = self.retired_in(shard) > Hlc::ZERO;
         let rest = element.without(|dot| late(dot) || (known && applied(dot)));
         let mut state = State::Element(rest);
         if added {
-            state.merge(&State::Element(Element::added(dot)));
+            state.merge(&State::Element(Element::added(dot).expiring_at(expiry)));
         }
         state
     }

@@ -6,6 +6,7 @@
 //! cluster keep=4                       logs keep four entries for who lacks them; snapshots go row by row
 //! cluster bytes=900 age=1m             logs keep so many bytes, for so long
 //! cluster deleted=1s                   deletions are forgotten after that long
+//! cluster ttl=10s                      `counters`, `sets` and `maps` have this time to live
 //! cluster keep=4 page=90                ... in pages of about so many bytes
 //! cluster history=60m history_bytes=400  changes can be read for so long, and take so much
 //! cluster regions=5                    start over with five regions (a .. e); three are the default
@@ -78,6 +79,7 @@ use hansa_consistency::register::Alteration;
 use hansa_consistency::replica::{Obstacle, PairProgress, Retention, digest};
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
 use hansa_consistency::session::Context;
+use hansa_consistency::topology::ValueType;
 use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};
 
@@ -191,6 +193,7 @@ impl Play {
             "keyspaces",
             "history",
             "history_bytes",
+            "ttl",
         ]);
         let nodes = words.named("nodes").unwrap_or("1");
         let nodes = nodes.parse().expect("a number of nodes");
@@ -216,6 +219,7 @@ impl Play {
             "homes",
             "keyspaces",
             "history",
+            "ttl",
         ]
         .iter()
         .any(|name| words.named(name).is_some())
@@ -237,6 +241,11 @@ impl Play {
                 history_bytes: number("history_bytes").unwrap_or(usual.history_bytes),
             };
             let mut topology = super::cluster::topology(regions, nodes);
+            for keyspace in &mut topology.keyspaces {
+                if let ValueType::Counter | ValueType::Set | ValueType::Map = keyspace.value_type {
+                    keyspace.ttl = words.named("ttl").map(words::duration);
+                }
+            }
             if let Some(homes) = number("homes") {
                 topology.keyspaces[0].regions.truncate(homes as usize);
             }

@@ -7,7 +7,7 @@ use hansa_consistency::configuration::{MoveRefused, Moves};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
-use hansa_consistency::topology::Mixing;
+use hansa_consistency::topology::{Keyspace, Mixing, ValueType};
 
 use super::dropped::Dropped;
 use super::names::layout;
@@ -158,6 +158,7 @@ impl Names {
             .map_err(|it| ChangeRefused(it.to_string()))?;
         // Also of keyspaces that are dropped, or come back.
         keeps_borders(self, &next)?;
+        check_ttls(self, &next, reuse.is_supported)?;
         if next.keyspaces().len() > KEYSPACES_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster can have at most {KEYSPACES_MAX} keyspaces over its lifetime, including dropped keyspaces; use \
@@ -244,6 +245,32 @@ fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
             return Err(ChangeRefused(format!(
                 "cannot change the regions of keyspace `{}` because its residency is restricted; keep its regions, or {way_out}",
                 was.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the time to live of counter, set and map keyspaces.
+///
+/// It cannot be removed, because a counter that stops expiring would count expired increments that its writer had not seen.
+fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
+    let expires = |it: &Keyspace| it.value_type != ValueType::Register && it.ttl.is_some();
+    for (id, it) in new.named_keyspaces() {
+        let [before, after] =
+            [old, new].map(|names| names.topology().keyspace(id).is_some_and(expires));
+        if before && !after {
+            return Err(ChangeRefused(format!(
+                "cannot remove the `ttl` of keyspace `{}`, because it is not of type register; set a long `ttl` instead, such \
+                 as 3650d",
+                it.name
+            )));
+        }
+        if after && !before && !writes_format_3 {
+            return Err(ChangeRefused(format!(
+                "the `ttl` of keyspace `{}` requires stored format 3, which the cluster does not write yet; upgrade and start \
+                 all nodes, remove any `format_max` setting, and try again",
+                it.name
             )));
         }
     }
@@ -364,7 +391,8 @@ mod tests {
             ("keyspaces.n.type=set keyspaces.people.shards=2", "refused", "changes: ~ keyspaces.people.shards: 64 -> 2. Leave"),
             ("keyspaces.n.type=set keyspaces.n.part_of=people keyspaces.n.prefix=x keyspaces.n.regions=eu keyspaces.n.residency=restricted", "refused", "+ keyspaces.n"),
             ("keyspaces.cart.ttl=1h", "invalid", "type"),
-            ("keyspaces.people.ttl=1h", "invalid", "is not of type register"),
+            ("keyspaces.people.ttl=1h", "5 + keyspaces.people.ttl", ""),
+            ("keyspaces.n.type=quota keyspaces.n.ttl=1h", "invalid", "is not of type register"),
             ("keyspaces.people.colour=red", "invalid", "colour"),
             ("keyspaces.people.shards=-1", "invalid", "not a valid number"),
             ("keyspaces.people.name=x", "invalid", "not a valid assignment"),
@@ -463,6 +491,32 @@ mod tests {
             .numbers()
             .placed_as(without.decided(), first.topology());
         assert_eq!(first.decided().drift_of(&back), []);
+    }
+
+    #[test]
+    fn ttl_of_a_set_requires_format_3_and_cannot_be_removed() {
+        let apply = |from: &Names, value: &str, is_supported: bool| {
+            let wanted = from.decided().with_values(&[value.to_owned()]).unwrap();
+            let reuse = Reuse {
+                is_supported,
+                ..Reuse::default()
+            };
+            let next = from.applying(&wanted, &[], 0, &reuse);
+            next.map(|it| it.0).map_err(|it| it.to_string())
+        };
+        let first = read(FILE).names().unwrap();
+        let early = apply(&first, "keyspaces.people.ttl=1h", false).err();
+        assert!(early.is_some_and(|it| it.contains("format 3")));
+        let expiring = apply(&first, "keyspaces.people.ttl=1h", true).unwrap();
+        let removed = apply(&expiring, "keyspaces.people.ttl=none", true).err();
+        assert!(removed.is_some_and(|it| it.contains("cannot remove")));
+        for allowed in [
+            "keyspaces.people.ttl=2h",
+            "keyspaces.people=none",
+            "keyspaces.carts.v2.ttl=none",
+        ] {
+            assert_eq!(apply(&expiring, allowed, true).err(), None, "{allowed}");
+        }
     }
 
     #[test]

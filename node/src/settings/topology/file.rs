@@ -175,8 +175,8 @@ struct KeyspaceFile {
     ///
     /// Default: `strong_wins` (`strong_only` if `type` is `keys`)
     mixing: Option<String>,
-    /// Time to live for values whose write does not specify one. Use a whole number with `s`, `m`, `h` or `d`, from
-    /// `1s` to `3650d`. Only for the type `register`.
+    /// Time to live of each register, counter, set element and map field, measured from its last update. Use a whole
+    /// number with `s`, `m`, `h` or `d`, from `1s` to `3650d`. Only for the types `register`, `counter`, `set` and `map`.
     ///
     /// Default: values do not expire
     ttl: Option<String>,

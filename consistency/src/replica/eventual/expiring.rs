@@ -1,0 +1,73 @@
+//! Eventual and session writes to counters and set elements that have a time to live (`value/expiring.rs`).
+
+use crate::clock::Hlc;
+use crate::request::{Command, Reason, Refusal, Request};
+use crate::topology::ValueType;
+use crate::value::{Actor, Element, State, Update, Writer};
+use crate::version::Dot;
+
+use crate::replica::Replica;
+use crate::replica::admission::ttl_of;
+use crate::replica::replies::overflow;
+
+impl Replica {
+    /// Rejects a write of any level that would store an expiry time which some nodes may not be able to decode.
+    pub(crate) fn check_expiry_format(&self, command: &Command) -> Result<(), Refusal> {
+        if self.writes_format_3() || command.is_read() {
+            return Ok(());
+        }
+        if let Command::Atomic(_, changes) = command {
+            return changes
+                .iter()
+                .try_for_each(|change| self.check_expiry_format(change));
+        }
+        let keyspace = self.topology.keyspace(command.shard().keyspace);
+        let holds = keyspace
+            .filter(|it| it.ttl.is_some())
+            .and_then(|it| it.holds(command.row()?));
+        match holds {
+            Some(ValueType::Counter | ValueType::Set) => Err(Refusal::not_applied(
+                Reason::NotHere,
+                "a time to live for counters and sets requires stored format 3, which this node does not write yet, so \
+                 nothing was written; upgrade and start all nodes, remove any `format_max` setting, and retry",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The change that a request makes to a counter or an element. Returns `None` if expiry plays no part in the write.
+    pub(super) fn expiring_change(
+        &self,
+        request: &Request,
+        before: Option<&State>,
+        dot: Dot,
+        now: Hlc,
+    ) -> Option<Result<State, Refusal>> {
+        let writer = Writer {
+            actor: Actor::Origin(dot.origin),
+            now,
+            ttl: ttl_of(&self.topology, request),
+            rules: self.rules,
+        };
+        if !writer.involves_expiry(before) {
+            return None;
+        }
+        let row = request.command.row()?;
+        let update = match (&request.command, self.topology.holds(row)?) {
+            (Command::Increment(_, amount), ValueType::Counter) => Update::Increment(*amount),
+            (Command::Delete(_), ValueType::Counter) => Update::Reset,
+            (Command::AddElement(_), _) => Update::Add(Element::added(dot)),
+            (Command::RemoveElement(_), _) => Update::Remove,
+            _ => return None,
+        };
+        let mut observed = before.cloned();
+        // A counter continues from its own totals, including those that the region has not committed yet.
+        if matches!(update, Update::Increment(_) | Update::Reset) {
+            for change in self.uncommitted_changes(row) {
+                let observed = observed.get_or_insert_with(|| change.state.clone());
+                observed.merge(&change.state);
+            }
+        }
+        Some(update.change(observed.as_ref(), writer).map_err(overflow))
+    }
+}
