@@ -68,7 +68,7 @@ pub struct Seen {
     /// The name of the node that received the request.
     pub node: String,
     /// The operation: `get`, `put`, `delete`, `compare_and_set`, `update`, `atomic`, `scan`,
-    /// `batch_get` or `members`.
+    /// `clear`, `batch_get` or `members`.
     pub command: &'static str,
     /// The requested consistency level.
     pub level: Consistency,
@@ -151,6 +151,14 @@ impl Cluster {
     /// Returns all requests that the nodes have received, in order of arrival.
     pub fn seen(&self) -> Vec<Seen> {
         lock(&self.shared.seen).clone()
+    }
+
+    /// Sets a keyspace's time to live. Each row that is written afterward expires this long after
+    /// its last update.
+    pub fn set_ttl(&self, keyspace: &str, ttl: Duration) {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let mut data = lock(&self.shared.data);
+        data.ttls_ms.insert(keyspace.to_owned(), ttl_ms);
     }
 
     /// Returns the number of writes executed. Deduplicated retries are not counted.

@@ -87,6 +87,29 @@ macro_rules! operations {
                 Call::new(self, Idempotency::Idempotent, body, wire::written)
             }
 
+            /// Deletes all rows of a partition key. Rows that are added concurrently survive.
+            ///
+            /// Use [`sort`](Call::sort) to delete only one set or map, and [`field`](Call::field)
+            /// to delete only the elements of one set field. The call requires the permissions
+            /// `delete` and `scan`.
+            ///
+            /// A clear is not atomic. For a large collection it sends several requests, and the
+            /// [`deadline`](Call::deadline) applies to each of them. After an error that reports
+            /// [`Maybe`](crate::Applied::Maybe), some rows may have been deleted; call `clear`
+            /// again to delete the remaining rows.
+            pub fn clear(
+                &self,
+                keyspace: impl Into<String>,
+                key: impl Into<Bytes>,
+            ) -> Call<crate::reply::Cleared> {
+                let body = Body::Clear(v1::ClearRequest {
+                    keyspace: keyspace.into(),
+                    key: key.into(),
+                    ..v1::ClearRequest::default()
+                });
+                Call::new(self, Idempotency::Once, body, wire::cleared)
+            }
+
             /// Compare-and-set: writes or deletes a register if it matches `expect`.
             ///
             /// Pass `Some` to write a value of up to 1 MiB, or `None` to delete the register. The
@@ -264,6 +287,7 @@ macro_rules! operations {
             /// Scans the rows of one partition key in sort key order, at level eventual or session.
             ///
             /// If `key` has a sort key, only rows whose sort key starts with it are returned.
+            /// [`gte`](Call::gte), [`lt`](Call::lt) and [`descending`](Call::descending) select a range.
             pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
                 Call::new(self, Idempotency::Read, scan(keyspace, key, false), wire::page)
             }
@@ -372,6 +396,7 @@ fn batch<K: Into<Key>>(keyspace: impl Into<String>, keys: impl IntoIterator<Item
 fn members(keyspace: impl Into<String>, key: impl Into<Key>) -> Body {
     let Key { partition, sort } = key.into();
     Body::Members(v1::MembersRequest {
+        range: None,
         keyspace: keyspace.into(),
         key: partition,
         sort,
@@ -393,5 +418,6 @@ fn scan(keyspace: impl Into<String>, key: impl Into<Key>, whole_sort: bool) -> B
         page_token: Bytes::new(),
         options: None,
         whole_sort,
+        range: None,
     })
 }

@@ -315,6 +315,17 @@ pub struct Page {
     pub receipt: Receipt,
 }
 
+/// The reply to [`clear`](crate::Client::clear).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Cleared {
+    /// The number of rows that were deleted. Each element and each field is a row. A bundle is one
+    /// row.
+    pub deleted: u64,
+    /// How the last request was served.
+    pub receipt: Receipt,
+}
+
 /// The reply to [`overlap`](crate::Client::overlap).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -15,6 +15,7 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::Get(it) => of_key(hello, &it.keyspace, &it.key),
         Body::Put(it) => of_key(hello, &it.keyspace, &it.key),
         Body::Delete(it) => of_key(hello, &it.keyspace, &it.key),
+        Body::Clear(it) => of_key(hello, &it.keyspace, &it.key),
         Body::CompareAndSet(it) => of_key(hello, &it.keyspace, &it.key),
         Body::Update(it) => of_key(hello, &it.keyspace, &it.key),
         Body::Atomic(it) => of_key(hello, &it.keyspace, &it.key),

@@ -1,11 +1,15 @@
 //! Client requests, and the replies and errors that a replica returns.
 
+pub mod clear;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::key::{ClusterId, FieldType, KeyspaceId, NodeId, RegionId, Row, ShardId};
+use crate::key::{
+    ClusterId, FieldType, KeyRange, KeyspaceId, NodeId, Order, RegionId, Row, ShardId,
+};
 use crate::record::RequestId;
 use crate::register::{Alteration, Expect};
 use crate::session::Context;
@@ -41,7 +45,7 @@ pub enum Command {
     Get(Row),
     /// Writes a register. On siblings it replaces nothing: whoever means to has read them, and says [`Command::Replace`].
     Put(Row, Bytes),
-    /// Deletes a register or all siblings that are seen, or takes a counter's observed value off.
+    /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
     Delete(Row),
     /// Writes a value in the place of the siblings that were seen, or with `None` deletes those.
     Replace(Row, Seen, Option<Bytes>),
@@ -68,9 +72,46 @@ pub enum Command {
 }
 
 impl Scan {
+    /// A scan that returns at most `limit` rows of a range, in the given order.
+    pub fn new(keyspace: KeyspaceId, range: &KeyRange, order: Order, limit: usize) -> Scan {
+        let (start, end) = (range.start().clone(), range.end().clone());
+        let (from, to) = match order {
+            Order::Ascending => (start, end),
+            Order::Descending => (end, start),
+        };
+        Scan {
+            keyspace,
+            from,
+            to,
+            limit,
+        }
+    }
+
+    /// The order of the rows.
+    pub fn order(&self) -> Order {
+        match self.from > self.to {
+            true => Order::Descending,
+            false => Order::Ascending,
+        }
+    }
+
+    /// The storage keys that the scan covers.
+    pub fn range(&self) -> KeyRange {
+        let (from, to) = (&self.from, &self.to);
+        KeyRange::new(from.min(to).clone(), from.max(to).clone())
+    }
+
+    /// Whether the range starts in a shard of the keyspace, and a descending scan also starts reading there.
+    pub(crate) fn starts_in_its_shard(&self) -> bool {
+        let (shard, range) = (self.shard(), self.range());
+        let ends_inside = shard.end().is_none_or(|end| range.end()[..] <= end[..]);
+        range.start().starts_with(&shard.prefix()) && (ends_inside || !self.order().is_descending())
+    }
+
     /// The shard that its range begins in.
     fn shard(&self) -> ShardId {
-        let byte = |at: usize| self.from.get(at).copied().unwrap_or(0);
+        let start = std::cmp::min(&self.from, &self.to);
+        let byte = |at: usize| start.get(at).copied().unwrap_or(0);
         ShardId {
             keyspace: self.keyspace,
             index: u16::from_be_bytes([byte(2), byte(3)]),
@@ -118,9 +159,12 @@ impl Command {
             }
             Command::Replace(..) => one_of(&[ValueType::Multi]),
             Command::Alter(..) => one_of(&[ValueType::Bundle]),
-            Command::Delete(_) => {
-                one_of(&[ValueType::Register, ValueType::Multi, ValueType::Counter])
-            }
+            Command::Delete(_) => one_of(&[
+                ValueType::Register,
+                ValueType::Multi,
+                ValueType::Counter,
+                ValueType::Bundle,
+            ]),
             Command::Increment(..) => one_of(&[ValueType::Counter, ValueType::Quota]),
             Command::AddElement(_) | Command::RemoveElement(_) => one_of(&[ValueType::Set]),
             Command::AddItem(..) => one_of(&[ValueType::Distinct]),
@@ -203,14 +247,17 @@ pub fn usage_of_field(holds: FieldType) -> &'static str {
     }
 }
 
-/// A page of rows: storage keys from `from` (inclusive) to `to` (exclusive), within one shard.
+/// A page of the rows between two storage keys of one shard. The lower key is inclusive, and the higher key is exclusive.
+///
+/// The scan runs from `from` towards `to`, so it is descending if `from` is the higher key. In both orders, the next page
+/// has the reply's `next` as its `from`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
     /// The keyspace scanned.
     pub keyspace: KeyspaceId,
-    /// First storage key.
+    /// The storage key at which the scan starts.
     pub from: Bytes,
-    /// First storage key behind the range; the whole range lies in one shard.
+    /// The storage key at which the scan ends.
     pub to: Bytes,
     /// Rows at most; 1 to [`crate::limits::SCAN_ROWS_MAX`].
     pub limit: usize,

@@ -75,6 +75,13 @@ impl Kv for KvService {
         unary!(self, request, Delete)
     }
 
+    async fn clear(
+        &self,
+        request: Request<v1::ClearRequest>,
+    ) -> Result<Response<v1::ClearReply>, Status> {
+        unary!(self, request, Clear)
+    }
+
     async fn compare_and_set(
         &self,
         request: Request<v1::CompareAndSetRequest>,

@@ -4,6 +4,7 @@
 mod atomic;
 mod backups;
 mod changes;
+mod clear;
 mod conflicts;
 mod defaults;
 mod faces;

@@ -189,6 +189,16 @@ fn the_fields_of_a_map_have_types_of_their_own() {
         kv("contains users eve tea --field likes --level strong"),
         "yes\n"
     );
+
+    // Clear deletes a set field, a map, and then the rest of the partition key.
+    let session = folder.path().join("session");
+    let in_session = |words: &str| kv(&format!("{words} --session {}", session.display()));
+    in_session("add users zoe tea --field likes");
+    in_session("put users zoe Rome --field town");
+    in_session("put users zoe Oslo --sort work --field town");
+    for scope in [" --field likes", " --sort work", ""] {
+        assert_eq!(in_session(&format!("clear users zoe{scope}")), "1\n");
+    }
 }
 
 #[test]

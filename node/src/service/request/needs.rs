@@ -68,6 +68,11 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Get(it) => needs(Verb::Get, &it.key),
         Ask::Put(it) => needs(Verb::Put, &it.key),
         Ask::Delete(it) => needs(Verb::Delete, &it.key),
+        // The reply reveals the number of rows, and its page token contains a row's key.
+        Ask::Clear(it) => {
+            needs(Verb::Delete, &it.key)?;
+            needs(Verb::Scan, &it.key)
+        }
         Ask::Update(it) => needs(Verb::Update, &it.key),
         Ask::Members(it) => needs(Verb::Scan, &it.key),
         Ask::Scan(it) if it.key.is_empty() => needs(Verb::Scan, &it.key_prefix),
@@ -140,6 +145,22 @@ fn verb_of(change: &v1::AtomicChange) -> Verb {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clear_needs_the_permissions_delete_and_scan() {
+        let clear = Ask::Clear(v1::ClearRequest {
+            key: "ada".into(),
+            ..v1::ClearRequest::default()
+        });
+        let mut needs = Vec::new();
+        let collect = |verb: Verb, key: &[u8]| {
+            needs.push((verb, key.to_vec()));
+            Ok::<(), ()>(())
+        };
+        each_verb(&clear, collect).unwrap();
+        let key = b"ada".to_vec();
+        assert_eq!(needs, [(Verb::Delete, key.clone()), (Verb::Scan, key)]);
+    }
 
     #[test]
     fn every_key_of_a_batch_is_needed_in_its_own_part() {

@@ -9,19 +9,22 @@
 //! 1. `args.rs`: the subcommands and their options.
 //! 2. This file: `KvContext`, which every subcommand uses, and the dispatch to the subcommands.
 //! 3. `level.rs`: the parser for `--level`.
-//! 4. `read.rs`, `write.rs` and `list.rs`: single reads, single writes and paginated listings.
+//! 4. `read.rs`, `write.rs` and `list.rs`: single reads, single writes and paginated listings, whose options are in `range.rs`.
 //! 5. `line.rs`: a write as a JSON object, which is the format of imports and exports.
 //! 6. `import/` and `export.rs`: bulk transfer from and to JSON, and from CSV.
 //! 7. `atomic.rs`: atomic writes to several rows of one partition key.
 //! 8. `types.rs`: looks up a keyspace's type, to explain why a command does not apply to it.
+//! 9. `clear.rs`: deleting a whole partition key, set or map.
 
 pub(crate) mod args;
 mod atomic;
+mod clear;
 mod export;
 mod import;
 mod level;
 mod line;
 mod list;
+mod range;
 mod read;
 mod types;
 mod write;
@@ -145,7 +148,7 @@ impl KvCommand {
                 | KvCommand::Contains(_)
                 | KvCommand::Members { .. }
                 | KvCommand::Fields { .. }
-                | KvCommand::Scan { .. }
+                | KvCommand::Scan(_)
                 | KvCommand::Export { .. }
         )
     }
@@ -178,6 +181,7 @@ impl KvContext<'_> {
                 context,
                 ..
             } => write::delete(self, key.or_sort(sort_too), kind, context).await,
+            KvCommand::Clear { key } => clear::run(self, key).await,
             KvCommand::Cas {
                 key,
                 value,
@@ -196,24 +200,18 @@ impl KvContext<'_> {
             KvCommand::Fields {
                 key,
                 sort_too,
-                limit,
-            } => list::fields(self, key.or_sort(sort_too), limit).await,
+                range,
+                keys_only,
+            } => list::fields(self, key.or_sort(sort_too), &range, keys_only).await,
             KvCommand::Add { element, .. } => write::add(self, element).await,
             KvCommand::Remove { element, .. } => write::remove(self, element).await,
             KvCommand::Atomic(args) => atomic::run(self, args).await,
             KvCommand::Members {
                 key,
                 sort_too,
-                limit,
-            } => list::members(self, key.or_sort(sort_too), limit).await,
-            KvCommand::Scan {
-                keyspace,
-                key,
-                prefix,
-                key_prefix,
-                conflicts,
-                limit,
-            } => list::scan(self, keyspace, key, prefix, key_prefix, conflicts, limit).await,
+                range,
+            } => list::members(self, key.or_sort(sort_too), &range).await,
+            KvCommand::Scan(args) => list::scan(self, args).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces } => export::run(self, keyspaces).await,
         }

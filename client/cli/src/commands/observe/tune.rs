@@ -35,7 +35,14 @@ use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
 const READS: [&str; 4] = ["get", "batch_get", "scan", "members"];
-const WRITES: [&str; 5] = ["put", "delete", "update", "compare_and_set", "atomic"];
+const WRITES: [&str; 6] = [
+    "put",
+    "delete",
+    "clear",
+    "update",
+    "compare_and_set",
+    "atomic",
+];
 /// Of a request that no other region is asked for, where none was measured.
 const LOCAL: Duration = Duration::from_millis(1);
 

@@ -8,6 +8,7 @@ use hansa_client::{Etag, Unfinished};
 
 use super::import::args::ImportArgs;
 use super::level::{RequestedLevel, wanted};
+use super::range::{RangeArgs, ScanArgs};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{ttl, word};
@@ -179,6 +180,21 @@ Example:
         #[command(flatten)]
         again: RetryOption,
     },
+    /// Delete a whole partition key, set or map, and print the number of deleted rows
+    #[command(after_help = "\
+Without --sort and --field, the command deletes the rows of all sort keys. With --sort, it deletes one set or map. \
+With --field, it deletes the elements of one set field of a map. Rows that are added concurrently are kept.
+
+The command is not atomic. If it fails, some rows may have been deleted; run it again to delete the remaining rows.
+
+Examples:
+  hansa kv clear carts alice
+  hansa kv clear carts alice --sort saved
+  hansa kv clear customers alice --field tags")]
+    Clear {
+        #[command(flatten)]
+        key: KeyArgs,
+    },
     /// Write or delete a register if a condition holds (compare-and-set)
     #[command(
         group(ArgGroup::new("expect").required(true)),
@@ -266,16 +282,23 @@ from the error message. The retry applies the increment only if the first attemp
         again: RetryOption,
     },
     /// List the fields of a map (levels eventual and session)
-    #[command(after_help = "Example:\n  hansa kv fields users alice")]
+    #[command(after_help = "\
+The bounds and the order apply to the field names.
+
+Examples:
+  hansa kv fields users alice
+  hansa kv fields users alice --gte name --keys-only")]
     Fields {
         #[command(flatten)]
         key: KeyArgs,
         /// Sort key; same as --sort
         #[arg(value_name = "SORT", conflicts_with = "sort")]
         sort_too: Option<String>,
-        /// Maximum number of rows to print
-        #[arg(long, value_name = "N")]
-        limit: Option<usize>,
+        #[command(flatten)]
+        range: RangeArgs,
+        /// Print the fields without their values
+        #[arg(long, conflicts_with = "count")]
+        keys_only: bool,
     },
     /// Check whether a set contains an element; exits with code 1 if it does not
     #[command(after_help = "Example:\n  hansa kv contains carts alice 'TEA-01 x2' --level strong")]
@@ -296,8 +319,11 @@ the same keyspace and partition key.")]
     Atomic(AtomicArgs),
     /// List the elements of a set (levels eventual and session)
     #[command(after_help = "\
-Example:
+The bounds and the order apply to the elements.
+
+Examples:
   hansa kv members carts alice --limit 20
+  hansa kv members carts alice --gte TEA --count
 
 The output escapes backslashes, control characters, format characters and invalid UTF-8, for example as `\\\\`, \
 `\\t`, `\\u{202e}` and `\\xff`. Use --hex, --base64 or -o json to get the exact bytes.")]
@@ -307,37 +333,23 @@ The output escapes backslashes, control characters, format characters and invali
         /// Sort key; same as --sort
         #[arg(value_name = "SORT", conflicts_with = "sort")]
         sort_too: Option<String>,
-        /// Maximum number of elements to print
-        #[arg(long, value_name = "N")]
-        limit: Option<usize>,
+        #[command(flatten)]
+        range: RangeArgs,
     },
     /// List rows of a keyspace or of one partition key (levels eventual and session)
     #[command(after_help = "\
+The bounds and the order apply to the sort keys, and require a partition key.
+
 Examples:
   hansa kv scan profiles --limit 20
+  hansa kv scan profiles --partition-keys
+  hansa kv scan counters views/DE --gte 2026-03 --lt 2026-06 --descending
   hansa kv scan counters views/DE --prefix 2026-01 -o jsonl
   hansa kv scan drafts --conflicts
 
 The output escapes backslashes, control characters, format characters and invalid UTF-8. Use --hex, --base64 or -o \
 json to get the exact bytes.")]
-    Scan {
-        /// Name of the keyspace
-        keyspace: String,
-        /// List only the rows of this partition key, ordered by sort key
-        key: Option<String>,
-        /// List only rows whose sort key starts with this prefix
-        #[arg(long, requires = "key")]
-        prefix: Option<String>,
-        /// List only rows whose partition key starts with this prefix
-        #[arg(long, conflicts_with = "key", value_name = "PREFIX")]
-        key_prefix: Option<String>,
-        /// List only rows that have several concurrent values (siblings)
-        #[arg(long)]
-        conflicts: bool,
-        /// Maximum number of rows to print
-        #[arg(long, value_name = "N")]
-        limit: Option<usize>,
-    },
+    Scan(ScanArgs),
     /// Import writes from a JSON, CSV or TSV file
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),

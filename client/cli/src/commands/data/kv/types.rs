@@ -14,6 +14,7 @@ impl KvCommand {
             KvCommand::Get { key, .. }
             | KvCommand::Put { key, .. }
             | KvCommand::Delete { key, .. }
+            | KvCommand::Clear { key }
             | KvCommand::Cas { key, .. }
             | KvCommand::Incr { key, .. }
             | KvCommand::Turn { key, .. }
@@ -28,7 +29,7 @@ impl KvCommand {
                 ..
             }
             | KvCommand::Contains(ElementArgs { key, .. }) => Some(&key.keyspace),
-            KvCommand::Scan { keyspace, .. } => Some(keyspace),
+            KvCommand::Scan(args) => Some(&args.keyspace),
             KvCommand::Atomic(args) => args.keyspace.as_deref(),
             KvCommand::Import(_) | KvCommand::Export { .. } => None,
         }
