@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use hansa_jepsen_check::random::Random;
 
+use super::lifetimes;
 use super::profile::{Profile, Shape};
 use super::session_shapes;
 use super::sizes::Sizes;
@@ -26,6 +27,8 @@ pub enum Focus {
     Background,
     /// Clients write to between 17 and 130 shards of each keyspace, and nodes crash in the middle of background work.
     Shards,
+    /// Counters and set elements expire, and clients clear whole partition keys.
+    Lifetimes,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -70,6 +73,13 @@ const STREAMS_SHAPES: [Shape; 5] = [
     Shape::Forgetting,
     Shape::Wandering,
 ];
+const LIFETIMES_SHAPES: [Shape; 5] = [
+    Shape::Busy,
+    Shape::Away,
+    Shape::Lossy,
+    Shape::Neighbours,
+    Shape::Moving,
+];
 const SHARDS_SHAPES: [Shape; 11] = [
     Shape::Pairs,
     Shape::Crashing,
@@ -99,6 +109,7 @@ impl Focus {
             Focus::Absence => session_shapes::absence(profile(&[Shape::Busy]), seed).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
             Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
+            Focus::Lifetimes => lifetimes::adapt(profile(&LIFETIMES_SHAPES), seed).into(),
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
         }

@@ -4,6 +4,7 @@
 //!
 //! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
 //! - `cancelling.rs`: cancels client operations at random.
+//! - `custom_clients.rs`: lets a run supply its own clients.
 //! - `interruptions.rs`: crashes nodes in the middle of background work.
 //! - `reading.rs`: drives the change stream readers.
 //! - `configure.rs`: sets up the topology and proposes configurations.
@@ -49,6 +50,7 @@ use super::stores;
 mod answers;
 mod cancelling;
 mod configure;
+mod custom_clients;
 mod end;
 mod evictions;
 mod interruptions;
