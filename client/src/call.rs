@@ -1,5 +1,7 @@
 //! A call: an operation with its options, such as the consistency level and the deadline. It runs when it is awaited.
 
+mod clear;
+
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -554,6 +556,9 @@ impl<R: 'static> IntoFuture for Call<R> {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<R, Error>> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        match self.body {
+            RequestBody::Clear(_) => Box::pin(self.run_clear()),
+            _ => Box::pin(self.run()),
+        }
     }
 }

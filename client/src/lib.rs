@@ -201,8 +201,8 @@ pub use operations::Expect;
 pub use pages::{Paged, Pages};
 pub use range::{Count, Keys, RowKey};
 pub use reply::{
-    Batch, Change, ChangeKind, ChangePage, Checked, Contained, Cursor, Delivery, Found, Got,
-    Handle, Lost, Members, Overlap, Page, Path, Receipt, Row, Value, Written,
+    Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Contained, Cursor, Delivery, Found,
+    Got, Handle, Lost, Members, Overlap, Page, Path, Receipt, Row, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 pub use session::Session;

@@ -2,6 +2,7 @@
 //! `tests/` covers one topic, such as routing, retries or cancellation.
 
 mod cancellation;
+mod clear;
 mod credentials;
 mod deadlines;
 mod discovery;

@@ -26,8 +26,8 @@ use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::reply::{
-    Batch, Checked, Contained, Found, Got, Members, Overlap, Page, Path, Receipt, Row, Value,
-    Written,
+    Batch, Checked, Cleared, Contained, Found, Got, Members, Overlap, Page, Path, Receipt, Row,
+    Value, Written,
 };
 use crate::request_ids::RequestId;
 
@@ -103,6 +103,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         }
         RequestBody::Put(request) => &mut request.options,
         RequestBody::Delete(request) => &mut request.options,
+        RequestBody::Clear(request) => &mut request.options,
         RequestBody::CompareAndSet(request) => &mut request.options,
         RequestBody::Update(request) => &mut request.options,
         RequestBody::Atomic(request) => &mut request.options,
@@ -153,7 +154,7 @@ pub(crate) fn fits(body: &RequestBody) -> Result<(), Error> {
         RequestBody::BatchGet(_) => "keys",
         RequestBody::Pull(_) | RequestBody::Consumers(_) => "name",
         RequestBody::Ack(_) => "failed",
-        RequestBody::Overlap(_) => "key",
+        RequestBody::Overlap(_) | RequestBody::Clear(_) => "key",
         RequestBody::Get(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Delete(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Members(it) => named(&it.key, &it.sort, [NOTHING; 2]),
@@ -172,6 +173,7 @@ pub(crate) fn set_page_token(body: &mut RequestBody, token: Bytes) {
     match body {
         RequestBody::Scan(request) => request.page_token = token,
         RequestBody::Members(request) => request.page_token = token,
+        RequestBody::Clear(request) => request.page_token = token,
         _ => {}
     }
 }
@@ -216,6 +218,7 @@ pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
         RequestBody::Get(request) => &mut request.field,
         RequestBody::Put(request) => &mut request.field,
         RequestBody::Delete(request) => &mut request.field,
+        RequestBody::Clear(request) => &mut request.field,
         RequestBody::CompareAndSet(request) => &mut request.field,
         RequestBody::Update(request) => &mut request.field,
         RequestBody::Members(request) => &mut request.field,
@@ -254,6 +257,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Get(reply) => reply.header.as_ref(),
         ReplyBody::Put(reply) => reply.header.as_ref(),
         ReplyBody::Delete(reply) => reply.header.as_ref(),
+        ReplyBody::Clear(reply) => reply.header.as_ref(),
         ReplyBody::CompareAndSet(reply) => reply.header.as_ref(),
         ReplyBody::Update(reply) => reply.header.as_ref(),
         ReplyBody::Atomic(reply) => reply.header.as_ref(),
@@ -377,6 +381,16 @@ pub(crate) fn checked(body: ReplyBody, about: CallSummary) -> Option<Checked> {
     Some(match is_known {
         true => Checked::Unchanged(got.receipt),
         false => Checked::Got(got),
+    })
+}
+
+pub(crate) fn cleared(body: ReplyBody, about: CallSummary) -> Option<Cleared> {
+    let ReplyBody::Clear(reply) = body else {
+        return None;
+    };
+    Some(Cleared {
+        deleted: reply.deleted,
+        receipt: receipt(reply.header, about)?,
     })
 }
 

@@ -631,6 +631,14 @@ rules! {
     HistoryNotMoved: Simulator, Script("history_moves_when_all_regions_are_scaled_at_once");
     /// A delete of a counter subtracts the observed value, so concurrent deletes subtract it twice.
     CounterDeleteSubtracts: Simulator, Script("a_counter_deleted_in_two_regions_is_reset_once");
+    /// An increment of an expired counter continues from the expired value.
+    ExpiredCounterContinues: Simulator, Script("a_counter_expires_and_starts_again_from_zero");
+    /// Adding an element again does not restart its time to live.
+    AddKeepsExpiry: Simulator, Script("an_element_expires_after_its_last_add");
+    /// A clear reports success after its first page of rows.
+    ClearEndsAfterPage: Simulator;
+    /// A clear that fails after it has deleted some rows reports that nothing was applied.
+    PartialClearSaysNotApplied: Simulator;
     /// A node keeps what it saw of a removed node's store when a new node gets the same number.
     FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
     /// A new node applies the retry of a request that a removed node with the same name or number has already applied.

@@ -1,5 +1,6 @@
 //! The fake cluster's in-memory data, and the request IDs that deduplicate strong writes.
 
+mod clear;
 mod range;
 
 use std::collections::BTreeMap;
@@ -108,6 +109,8 @@ pub(super) struct FakeStore {
     /// Rises with every write.
     pub(super) version: u64,
     pub(super) executed: u64,
+    /// The time to live of keyspaces, in milliseconds.
+    pub(super) ttls_ms: BTreeMap<String, u64>,
     /// Replies to strong writes, by session and number.
     answered: BTreeMap<(u64, u32), Reply>,
     /// The fencing numbers of strong writes to registers, by etag.
@@ -221,6 +224,7 @@ impl FakeStore {
             Request::CompareAndSet(r) => self.compare_and_set(r),
             Request::Update(r) => self.update(r),
             Request::Atomic(r) => self.atomic(r),
+            Request::Clear(r) => self.clear(r),
             Request::Scan(r) => self.scan(r),
             Request::BatchGet(r) => self.batch_get(r),
             Request::Members(r) => self.members(r),
@@ -245,10 +249,11 @@ impl FakeStore {
         let version = self.version;
         match content {
             Some(content) => {
+                let ttl_ms = self.ttls_ms.get(&name.0);
                 let stored = StoredRow {
                     content,
                     version,
-                    expires_at_ms: 0,
+                    expires_at_ms: ttl_ms.map_or(0, |ttl_ms| now_ms().saturating_add(*ttl_ms)),
                 };
                 self.rows.insert(name, stored)
             }
@@ -555,6 +560,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Get(reply) => &mut reply.header,
         Reply::Put(reply) => &mut reply.header,
         Reply::Delete(reply) => &mut reply.header,
+        Reply::Clear(reply) => &mut reply.header,
         Reply::CompareAndSet(reply) => &mut reply.header,
         Reply::Update(reply) => &mut reply.header,
         Reply::Atomic(reply) => &mut reply.header,

@@ -13,6 +13,8 @@
 //! batch is older than the last write of all 64, its record may have been evicted, so its writes without a request ID
 //! get [`Outcome::Unknown`] too.
 
+mod expiring;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -118,7 +120,7 @@ pub struct Operation {
     pub request: Option<RequestId>,
     /// What the client's session had seen.
     pub deps: Context,
-    /// How long the value that it writes to a register lives, from when it is applied; `None` for ever.
+    /// The time to live of the register, counter or element that it writes; `None` if the write does not expire.
     pub ttl: Option<Duration>,
 }
 
@@ -392,6 +394,10 @@ impl StrongValue {
             true => 0,
             false => index,
         };
+        let dot = (version, place.ballot, index);
+        if let Some(change) = expiring::change(self.state.as_ref(), operation, dot, place) {
+            return change.ok();
+        }
         if place.value_type == ValueType::Multi {
             return self.siblings(&operation.action, version, place.rules);
         }

@@ -38,6 +38,7 @@
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
+//! - `sim/lifetimes.rs`: counters and elements expire on time, and a clear deletes what it has observed.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
 //!
@@ -55,6 +56,7 @@ pub mod focus;
 pub mod forgotten;
 pub mod invariants;
 pub mod late_writes;
+mod lifetimes;
 pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]
@@ -159,6 +161,9 @@ pub fn run_focused(
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
+    if focus == Some(Focus::Lifetimes) {
+        return guarded(seed, || lifetimes::simulate(seed, setup.profile, rules));
+    }
     guarded(seed, || simulate(seed, setup, rules, &[]))
 }
 

@@ -14,8 +14,10 @@
 //! 5. `kv/bundle.rs`: several registers that are stored as one object.
 //! 6. `kv/overlap.rs`: the size of the intersection of two sets.
 //! 7. `kv/hot.rs`: sampling of the most requested keys.
+//! 8. `kv/clear.rs`: deleting a whole partition key, set or map.
 
 pub(super) mod bundle;
+mod clear;
 mod defaults;
 mod hot;
 mod overlap;

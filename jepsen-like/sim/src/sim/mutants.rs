@@ -294,6 +294,10 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::CollectedDeleteNotCurrent
         | Mutant::CollectedPutIsCurrent => Some(Focus::Streams),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
+        Mutant::ExpiredCounterContinues
+        | Mutant::AddKeepsExpiry
+        | Mutant::ClearEndsAfterPage
+        | Mutant::PartialClearSaysNotApplied => Some(Focus::Lifetimes),
         Mutant::GapFromNewestShard | Mutant::LossUntold => Some(Focus::Losses),
         Mutant::DeletionNotResumed
         | Mutant::DeletionEndsAfterBatch

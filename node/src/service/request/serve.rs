@@ -75,7 +75,7 @@ impl Edge {
         let id = names.keyspace(keyspace).map(|(id, ..)| id);
         let default = id.map(|id| match &body {
             Ask::BatchGet(batch) => self.default_of_batch(id, batch),
-            Ask::Put(_) | Ask::Delete(_) | Ask::Atomic(_)
+            Ask::Put(_) | Ask::Delete(_) | Ask::Clear(_) | Ask::Atomic(_)
                 if let Ok(target) = self.target(keyspace) =>
             {
                 target.write_level()
@@ -215,6 +215,7 @@ impl Edge {
             Ask::Get(request) => Reply::Get(self.get(request, within).await?),
             Ask::Put(request) => Reply::Put(self.put(request, within).await?),
             Ask::Delete(request) => Reply::Delete(self.delete(request, within).await?),
+            Ask::Clear(request) => Reply::Clear(Box::pin(self.clear(request, within)).await?),
             Ask::CompareAndSet(request) => {
                 Reply::CompareAndSet(self.compare_and_set(request, within).await?)
             }
@@ -421,6 +422,7 @@ fn about(body: &Ask) -> (&'static str, &str) {
         Ask::Get(r) => ("get", &r.keyspace),
         Ask::Put(r) => ("put", &r.keyspace),
         Ask::Delete(r) => ("delete", &r.keyspace),
+        Ask::Clear(r) => ("clear", &r.keyspace),
         Ask::CompareAndSet(r) => ("compare_and_set", &r.keyspace),
         Ask::Update(r) => ("update", &r.keyspace),
         Ask::Atomic(r) => ("atomic", &r.keyspace),
@@ -444,6 +446,7 @@ fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
         Reply::Get(it) => it.header.as_ref(),
         Reply::Put(it) => it.header.as_ref(),
         Reply::Delete(it) => it.header.as_ref(),
+        Reply::Clear(it) => it.header.as_ref(),
         Reply::CompareAndSet(it) => it.header.as_ref(),
         Reply::Update(it) => it.header.as_ref(),
         Reply::Atomic(it) => it.header.as_ref(),
