@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | 1 | The first release |
 //! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
-//! | 3 | Counter resets; change history that moves with its shard; new consumer records; reuse of node numbers |
+//! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
 
 /// The format of the first release, and the oldest there is.
 pub const FORMAT: u8 = 1;
