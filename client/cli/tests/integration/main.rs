@@ -10,6 +10,7 @@
 mod backup;
 mod certs;
 mod config;
+mod conformance;
 mod kv;
 mod nodes;
 mod ranges;
