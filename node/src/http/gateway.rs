@@ -42,6 +42,11 @@ pub(super) async fn call(
     let shown = Credentials::of(&extensions, &headers);
     let served = match (service.as_str(), parse(body)) {
         (_, Err(failure)) => Err(failure),
+        ("kv", Ok(_)) if call == "request_id" => gateway.edge.new_request_id().map(|id| {
+            // Strings, because JavaScript would round these numbers.
+            let (session, issued_hlc) = (id.session.to_string(), id.issued_hlc.to_string());
+            json!({"session": session, "seq": id.seq, "issued_hlc": issued_hlc})
+        }),
         ("kv", Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
             let asked = RequestContext::alone(&shown, traced);
@@ -140,6 +145,8 @@ impl Gateway {
         if !bodies.is_some_and(|it| it.fields().any(|field| field.name() == call)) {
             return Err(unknown(call));
         }
+        // Protobuf cannot distinguish a missing value from an empty one, but JSON can.
+        let lacks_value = call == "put" && request["value"].is_null();
         // As a Pipe has it: so every call that it knows is served here, too.
         let piped = self
             .messages
@@ -148,6 +155,10 @@ impl Gateway {
             let prefix = format!("{call}.");
             Failure::invalid("", why.strip_prefix(&prefix).unwrap_or(&why))
         })?;
+        if lacks_value {
+            let message = r#"a put requires a value; send "" for an empty value, or use delete"#;
+            return Err(Failure::invalid("value", message));
+        }
         let body = piped.body.ok_or_else(|| unknown(call))?;
         let reply = v1::PipeReply {
             id: 0,

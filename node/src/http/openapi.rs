@@ -36,6 +36,22 @@ pub(super) fn document(messages: &Messages) -> Value {
             }
         }
     }
+    let content = |schema: Value| json!({"application/json": {"schema": schema}});
+    let request_id = json!({
+        "post": {
+            "operationId": "kv_request_id",
+            "tags": ["kv"],
+            "summary": "Returns a request ID for one write",
+            "description": "Send the ID as `options.request_id` to the node that returned it. To \
+                 retry the write, send the identical request to any node.",
+            "requestBody": {"required": true, "content": content(json!({"type": "object"}))},
+            "responses": {
+                "200": {"description": "The request succeeded.", "content": content(link("RequestId"))},
+                "default": {"description": "The request failed.", "content": content(link("Error"))},
+            },
+        },
+    });
+    paths.insert("/v1/kv/request_id".to_owned(), request_id);
     if let Some(error) = messages.message("Error") {
         describe(&error, &mut schemas);
     }
@@ -191,6 +207,7 @@ mod tests {
             "atomic",
             "batch_get",
             "changes",
+            "clear",
             "compare_and_set",
             "consumers",
             "delete",
@@ -199,6 +216,7 @@ mod tests {
             "overlap",
             "pull",
             "put",
+            "request_id",
             "scan",
             "update",
         ];

@@ -100,6 +100,7 @@ async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::St
         Ask::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
         Ask::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
         Ask::Delete(it) => Reply::Delete(kv.delete(it).await?.into_inner()),
+        Ask::Clear(it) => Reply::Clear(kv.clear(it).await?.into_inner()),
         Ask::CompareAndSet(it) => Reply::CompareAndSet(kv.compare_and_set(it).await?.into_inner()),
         Ask::Update(it) => Reply::Update(kv.update(it).await?.into_inner()),
         Ask::Scan(it) => Reply::Scan(kv.scan(it).await?.into_inner()),
