@@ -350,26 +350,6 @@ impl<R> Call<R> {
         }
     }
 
-    /// The same call with another type of reply.
-    pub(crate) fn decoded_by<T>(self, decode: Decode<T>) -> Call<T> {
-        Call {
-            caller: self.caller,
-            body: self.body,
-            effect: self.effect,
-            decode,
-            level: self.level,
-            wishes: self.wishes,
-            time: self.time,
-            ack_regions: self.ack_regions,
-            ttl: self.ttl,
-            context: self.context,
-            field: self.field,
-            naming: self.naming,
-            traceparent: self.traceparent,
-            node: self.node,
-        }
-    }
-
     /// Puts what was read into the request.
     fn set_context(&mut self) -> Result<(), Error> {
         let Some(read) = self.context.take() else {
