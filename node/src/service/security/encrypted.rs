@@ -57,6 +57,7 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
         }
         Ask::Get(_)
         | Ask::Delete(_)
+        | Ask::Clear(_)
         | Ask::Update(_)
         | Ask::Scan(_)
         | Ask::BatchGet(_)
