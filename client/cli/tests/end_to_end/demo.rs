@@ -666,6 +666,7 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("kv contains", 0, "kv contains carts a e"),
     ("kv members", 0, "kv members carts a"),
     ("kv remove", 0, "kv remove carts a e"),
+    ("kv clear", 0, "kv clear carts a"),
     ("kv atomic", 0, "kv atomic profiles z --put x 1 --put y 2"),
     ("kv scan", 0, "kv scan profiles z"),
     ("error", 3, "kv get nowhere a"),
