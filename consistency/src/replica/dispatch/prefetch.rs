@@ -34,9 +34,6 @@ use crate::replica::{Replica, Timer};
 /// only if they are nearly empty.
 const TASK_RANGES_MAX: usize = 16;
 
-/// Log entries that are requested at once where the step reads them one by one.
-const ENTRIES_AT_ONCE: usize = 64;
-
 /// Bytes of one range whose scan has no limit of its own in bytes. The limit bounds the caller's memory.
 const RANGE_BYTES_MAX: usize = 4 << 20;
 
@@ -313,7 +310,7 @@ impl Replica {
         }
         if fetch.round == HISTORY_ROUND {
             if let Some(request) = HistoryRequest::from_fetch(fetch) {
-                prefetch_history(fetch.shard, &request, self.batches.history_bytes, reads);
+                self.prefetch_history(fetch.shard, &request, reads);
             }
             return;
         }
@@ -365,30 +362,6 @@ fn prefetch_register(row: &Row, reads: &mut dyn Prefetcher) {
 fn prefetch_changes(entry: &Entry, reads: &mut dyn Prefetcher) {
     for change in &entry.changes {
         prefetch_row(&change.row, reads);
-    }
-}
-
-/// A page of the change history, which is read backwards from the newest requested entry of each log.
-fn prefetch_history(
-    shard: ShardId,
-    request: &HistoryRequest,
-    mut room: usize,
-    reads: &mut dyn Prefetcher,
-) {
-    let is_wanted =
-        |record: &Bytes| Entry::from_record(record).is_ok_and(|it| it.hlc > request.since);
-    for newest in &request.logs {
-        let mut missing = 0;
-        for seq in (1..=newest.seq).rev() {
-            if room == 0 || missing == ENTRIES_AT_ONCE {
-                break;
-            }
-            match reads.get(Family::Log, &layout::entry(shard, newest.origin, seq)) {
-                None => missing += 1,
-                Some(record) if is_wanted(&record) => room = room.saturating_sub(record.len()),
-                Some(_) => break,
-            }
-        }
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use fjall::KeyspaceCreateOptions;
 use fjall::compaction::Leveled;
-use fjall::config::{PartitioningPolicy, PinningPolicy};
+use fjall::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy};
 use hansa_consistency::port::Family;
 use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
@@ -119,14 +119,15 @@ impl Tuning {
         KeyspaceCreateOptions::default()
             .max_memtable_size(self.write_buffer_bytes(family))
             .compaction_strategy(Arc::new(strategy))
+            .data_block_size_policy(BlockSizePolicy::all(block_bytes(family)))
             .filter_block_partitioning_policy(PartitioningPolicy::new(FILTERS_PARTITIONED))
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_block_pinning_policy(PinningPolicy::all(true))
             .index_block_pinning_policy(PinningPolicy::all(true))
     }
 
-    /// The same options as the engine stores them (`keyspace/options.rs`). A policy is a count and one byte for each level.
-    fn encoded_options(self, family: Family) -> [(&'static str, Vec<u8>); 7] {
+    /// The same options as the engine stores them (`keyspace/options.rs`). A policy is a count and one value for each level.
+    fn encoded_options(self, family: Family) -> [(&'static str, Vec<u8>); 8] {
         let number = |value: u64| value.to_le_bytes().to_vec();
         let policy = |levels: &[bool]| -> Vec<u8> {
             let flags = levels.iter().copied().map(u8::from);
@@ -136,6 +137,10 @@ impl Tuning {
             ("max_memtable_size", number(self.write_buffer_bytes(family))),
             ("leveled_l0_threshold", vec![self.runs_of(family)]),
             ("leveled_target_size", number(TABLE_BYTES)),
+            (
+                "data_block_size_policy",
+                [&[1][..], &block_bytes(family).to_le_bytes()].concat(),
+            ),
             (
                 "filter_block_partitioning_policy",
                 policy(&FILTERS_PARTITIONED),
@@ -188,6 +193,14 @@ impl Tuning {
         // The engine compacts its catalog only when it creates a keyspace.
         catalog.major_compact(TABLE_BYTES, SeqNo::MAX)?;
         Ok(true)
+    }
+}
+
+/// The size of a data block, which is the unit of a disk read. Logs are read in long runs, so larger blocks save reads.
+fn block_bytes(family: Family) -> u32 {
+    match family {
+        Family::Log => 32 << 10,
+        Family::Data | Family::Slot | Family::Meta | Family::Ledger => 4 << 10,
     }
 }
 

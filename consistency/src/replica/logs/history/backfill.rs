@@ -6,19 +6,21 @@
 //!
 //! A copied entry keeps the segment that it had at the sender, so it expires at about the same time as it would have there.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::{History, SegmentMark};
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::effect::Note;
-use crate::key::ShardId;
+use crate::key::{Order, ShardId};
 use crate::layout;
 use crate::message::{HistoryRequest, HistoryRun, Prefix};
 use crate::mutants::Mutant;
-use crate::port::{Damaged, Family};
+use crate::port::{Damaged, Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::Entry;
-use crate::version::{Origin, Seq};
+use crate::version::Seq;
 
 use crate::replica::step::Turn;
 use crate::replica::{Replica, damaged};
@@ -42,9 +44,7 @@ impl Replica {
         let Some(held) = self.shards.get(&shard).filter(|_| self.keeps_history()) else {
             return Vec::new();
         };
-        let page_bytes = self.retention.page_bytes;
-        let most = self.batches.history_bytes;
-        let mut room = page_bytes.max(PAGE_BYTES_MIN).min(most);
+        let mut room = self.history_page_bytes();
         let (mut runs, mut damage) = (Vec::new(), None);
         // An entry that is not applied may be void.
         let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
@@ -65,6 +65,40 @@ impl Replica {
         runs
     }
 
+    /// Requests the records that [`Replica::read_history`] reads.
+    pub(crate) fn prefetch_history(
+        &self,
+        shard: ShardId,
+        request: &HistoryRequest,
+        reads: &mut dyn Prefetcher,
+    ) {
+        let mut room = self.history_page_bytes();
+        for newest in &request.logs {
+            let (from, to) = self.history_keys(shard, *newest);
+            let range = ScanRange::new(Family::Log, from, Some(to), usize::MAX, room);
+            let prefetched = reads.scan(range.with_order(Order::Descending), &mut |_, record| {
+                if Entry::from_record(record).is_ok_and(|it| it.hlc > request.since) {
+                    room = room.saturating_sub(record.len());
+                }
+            });
+            if room == 0 || prefetched == Prefetched::Missing {
+                return;
+            }
+        }
+    }
+
+    fn history_page_bytes(&self) -> usize {
+        let page_bytes = self.retention.page_bytes.max(PAGE_BYTES_MIN);
+        page_bytes.min(self.batches.history_bytes)
+    }
+
+    /// The range of keys from the start of a log's history up to and including the entry `newest`.
+    fn history_keys(&self, shard: ShardId, newest: Prefix) -> (Bytes, Bytes) {
+        let kept = self.logs.history.of(shard, newest.origin);
+        let after = |seq: Seq| layout::entry(shard, newest.origin, seq.saturating_add(1));
+        (after(kept.map_or(0, |it| it.begin.0)), after(newest.seq))
+    }
+
     /// Reads a log backwards from the entry `newest`. Stops at the start of that entry's segment, at the timestamp `since`, or after
     /// about `room` bytes. If it stops at a damaged entry, it sets `damage`.
     fn read_history_run(
@@ -83,22 +117,33 @@ impl Replica {
         let (older, newer) = marks.split_at(marks.partition_point(|it| it.end.0 < newest.seq));
         let segment_start = older.last().map_or(begin.0, |it| it.end.0);
         let (mut seq, mut bound, mut entries) = (newest.seq, Hlc::ZERO, Vec::new());
-        while seq > begin.0 {
-            let (record, hlc) = match read_entry(turn, shard, origin, seq) {
-                Ok(Some(entry)) => entry,
-                Ok(None) => break,
+        let (from, to) = self.history_keys(shard, newest);
+        let mut visit = |key: &[u8], record: Bytes| {
+            if layout::entry_of(key) != Some((shard, origin, seq)) {
+                return ControlFlow::Break(());
+            }
+            match Entry::from_record(&record) {
+                Ok(entry) => bound = entry.hlc,
                 Err(error) => {
-                    *damage = Some(error);
-                    break;
+                    *damage = Some(Damaged {
+                        key: Bytes::copy_from_slice(key),
+                        ..damaged(Family::Log, &error)
+                    });
+                    return ControlFlow::Break(());
                 }
-            };
-            bound = hlc;
-            if seq <= segment_start || hlc <= since || room == 0 {
-                break;
+            }
+            if seq <= segment_start || bound <= since || room == 0 {
+                return ControlFlow::Break(());
             }
             room = room.saturating_sub(record.len());
             entries.push(record);
             seq -= 1;
+            ControlFlow::Continue(())
+        };
+        if let Err(error) =
+            turn.scan_ordered(Family::Log, &from, &to, Order::Descending, &mut visit)
+        {
+            *damage = Some(error);
         }
         (!entries.is_empty()).then(|| HistoryRun {
             origin,
@@ -107,24 +152,6 @@ impl Replica {
             entries,
         })
     }
-}
-
-/// Returns an entry's record and timestamp, or `None` if the entry is not stored.
-fn read_entry(
-    turn: &Turn<'_>,
-    shard: ShardId,
-    origin: Origin,
-    seq: Seq,
-) -> Result<Option<(Bytes, Hlc)>, Damaged> {
-    let key = layout::entry(shard, origin, seq);
-    let Some(record) = turn.get(Family::Log, &key)? else {
-        return Ok(None);
-    };
-    let entry = Entry::from_record(&record).map_err(|error| Damaged {
-        key,
-        ..damaged(Family::Log, &error)
-    })?;
-    Ok(Some((record, entry.hlc)))
 }
 
 /// The receiver's side.
