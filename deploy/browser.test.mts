@@ -92,16 +92,13 @@ const serve = (node: Node): ChildProcess =>
   ]);
 const ready = (node: Node): Promise<void> => eventually(async () => assert((await fetch(`http://${node.http}/healthz?level=strong`)).ok));
 
-/** Makes a call, and repeats it while the node reports that it was not applied. */
-async function call(node: Node, path: string, request: object): Promise<void> {
-  const reply = await eventually(async () => {
+/** Repeats an idempotent call until it succeeds. */
+const call = (node: Node, path: string, request: object): Promise<void> =>
+  eventually(async () => {
     const init = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(request) };
-    const reply = await (await fetch(`http://${node.http}/v1/${path}`, init)).json();
-    assert.notEqual(reply.applied, "no", reply.message);
-    return reply;
+    const response = await fetch(`http://${node.http}/v1/${path}`, init);
+    assert(response.ok, await response.text());
   });
-  assert.equal(reply.reason, undefined, reply.message);
-}
 
 const processes = nodes.map(serve);
 const browser = await chromium.launch({
@@ -110,12 +107,12 @@ const browser = await chromium.launch({
 });
 const pageErrors: Error[] = [];
 
-async function open(url: string): Promise<Page> {
+/** Opens a page whose timers run for at most `pauseMs`, which shortens the pauses between polls and between reconnections. */
+async function open(url: string, pauseMs: number): Promise<Page> {
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
   page.setDefaultTimeout(TIMEOUT_MS);
   page.on("pageerror", (error) => pageErrors.push(error));
-  // Shortens the pauses between polls and between reconnections.
-  await page.addInitScript("{ const real = setTimeout; window.setTimeout = (action, ms) => real(action, Math.min(ms, 250)); }");
+  await page.addInitScript(`{ const real = setTimeout; window.setTimeout = (action, ms) => real(action, Math.min(ms, ${pauseMs})); }`);
   await page.goto(url);
   return page;
 }
@@ -184,7 +181,7 @@ async function browsesKeysAndRanges(page: Page): Promise<void> {
 
   await page.selectOption("#keyspace", "register");
   await lists(page, "#keys a", [MARKUP, "base64 //8=", "orders"]);
-  await page.click("#keys a >> text=//8=");
+  await page.locator("#keys a", { hasText: "base64" }).click();
   await hasCells(page, "base64 /w==");
   // The address of a binary key survives a reload, and a link to one row compares the levels.
   await page.reload();
@@ -226,21 +223,21 @@ async function agreesWithCheck(page: Page, severity: string): Promise<void> {
   });
 }
 
-async function showsTheCluster(page: Page): Promise<void> {
+async function showsTheCluster(): Promise<void> {
   const apply = (...set: string[]): Promise<void> => call(a, "admin/apply_topology", { set });
-  await page.click("#to-cluster");
+  const page = await open(`http://${a.http}/ui`, 200);
   await agreesWithCheck(page, "OK");
   for (const { name } of nodes) await shows(page, "#nodes tr", new RegExp(`^${name}.*voting.* stored.* free.*iB in use`));
   await shows(page, "#health", "serving eventual, session, strong");
   if (screenshot) await page.screenshot({ path: screenshot });
-  await apply("keyspaces.added.type=register", `keyspaces.added.regions=["a"]`);
+  await apply("keyspaces.added.type=register", "keyspaces.added.regions=a");
   await shows(page, "#keyspaces a", "added");
 
   await stop(processes[2], "SIGKILL");
   await agreesWithCheck(page, "WARNING");
   await shows(page, "#nodes tr", new RegExp(`^${c.name}.*unreachable`));
   // This rebalancing cannot finish, because it needs the stopped node.
-  await apply(`keyspaces.added.regions=["a","b","c"]`);
+  await apply("keyspaces.added.regions=a,b,c");
   await shows(page, "#rebalancing", new RegExp(`stage 1 of 3.*Waiting for .*${c.name}`));
   await shows(page, "#nodes tr", new RegExp(`^${b.name}.*learning.*copied`));
 
@@ -268,7 +265,7 @@ async function eventsResumeBehindNginx(): Promise<void> {
   const recipe = /```js\n(function followChanges[^]*?)```/.exec(readFileSync(join(docs, "build/change-streams.md"), "utf8"));
   assert(recipe, "the manual has no recipe");
   const follow = async (host: string, url: string): Promise<Page> => {
-    const page = await open(`http://${host}:${proxyPort}/page`);
+    const page = await open(`http://${host}:${proxyPort}/page`, 200);
     await page.addScriptTag({
       content: `${recipe[1]}
         const show = (text) => document.body.append(text, " ");
@@ -339,12 +336,13 @@ async function step(name: string, test: () => Promise<void>): Promise<void> {
 
 try {
   await Promise.all(nodes.map(ready));
-  const page = await open(`http://${a.http}/ui`);
+  const page = await open(`http://${a.http}/ui`, TIMEOUT_MS);
   await step("console: every type", () => browsesEveryType(page));
   await step("console: keys and ranges", () => browsesKeysAndRanges(page));
+  await page.close();
   await step("events: behind nginx, across a restart", eventsResumeBehindNginx);
   await step("events: probes on a full node", probesPassWhileStreamsFillTheNode);
-  await step("console: verdict, nodes and rebalancing", () => showsTheCluster(page));
+  await step("console: verdict, nodes and rebalancing", showsTheCluster);
 } finally {
   await browser.close();
 }
