@@ -59,7 +59,9 @@ impl Cell {
             return Ok(self.text.clone());
         }
         let bare = self.text.trim();
-        check_intact(bare)?;
+        if cells == Some(Cells::Comma) || !is_ordinary_exponent_form(bare) {
+            check_intact(bare)?;
+        }
         let Some(cells) = cells else {
             return unambiguous(bare, points).map(|()| self.text.clone());
         };
@@ -167,6 +169,15 @@ fn signed(text: &str) -> (&'static str, &str) {
     negative.map_or(("", text), |digits| ("-", digits))
 }
 
+/// Whether this is a number such as `1e-05` or `1.25E+01`. Spreadsheets shorten only numbers of twelve or more digits.
+fn is_ordinary_exponent_form(text: &str) -> bool {
+    text.split_once(['E', 'e'])
+        .is_some_and(|(digits, exponent)| {
+            with_point(digits).as_deref() == Some(digits)
+                && exponent.parse().is_ok_and(|it: i32| it < 11)
+        })
+}
+
 /// Spreadsheets show long numbers as 4.00638E+12, and save what they show.
 fn is_shortened(text: &str) -> bool {
     let Some((number, exponent)) = text.split_once(['E', 'e']) else {
@@ -210,6 +221,8 @@ mod tests {
             "#1",
             "E+5",
             "1E5",
+            "1e-05",
+            "1.25E+01",
             "-",
             "(a)",
             "50 %",
@@ -278,7 +291,7 @@ mod tests {
 
     #[test]
     fn what_a_spreadsheet_has_damaged_is_only_taken_as_text() {
-        for text in ["4.00638E+12", "4,00638E+12", "1e-05", "#N/A"] {
+        for text in ["4.00638E+12", "4,00638E+12", "1,5E-05", "#N/A"] {
             for cells in [None, Some(Cells::Point), Some(Cells::Comma)] {
                 assert!(cell(text, true).value(cells, true).is_err(), "{text}");
             }
