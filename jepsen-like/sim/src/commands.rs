@@ -56,7 +56,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Background), 4),
     (None, Some(Focus::Streams), 15),
     (None, Some(Focus::Shards), 6),
-    (None, Some(Focus::Lifetimes), 20),
+    (None, Some(Focus::Lifetimes), 24),
 ];
 
 /// Every shape gets at least one run per this number of seeds.

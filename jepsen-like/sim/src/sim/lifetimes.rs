@@ -75,6 +75,8 @@ pub(super) fn simulate(seed: u64, profile: Profile, rules: Rules) -> Run {
     let (load_us, ttl) = (profile.load_us, ttl_of(seed));
     let mut world = World::new(seed, profile, rules);
     world.set_ttl(ttl);
+    // A run loses data at most once, so this keeps rebalancing from force-removing a node with its writes.
+    world.drawn.lost_data = true;
     let mut clients = Clients::new(seed, rules);
     clients.run(&mut world, load_us);
     world.heal();
@@ -348,6 +350,7 @@ impl Clients {
             return;
         };
         client.due_us = world.now_us + self.random.between(20_000, 120_000);
+        client.node = client.node.filter(|_| outcome.is_ok());
         let mut operation = pending.operation;
         match outcome {
             Ok(shown) => (operation.completed_us, operation.shown) = (world.now_us, shown),
