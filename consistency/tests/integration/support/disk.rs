@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use hansa_consistency::key::{Row, ShardId};
+use hansa_consistency::key::{Order, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
 use hansa_consistency::version::{Origin, Seq};
@@ -114,6 +114,17 @@ impl Reader for Disk {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> Result<(), Damaged> {
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
         let start = Bound::Included((family, Bytes::copy_from_slice(from)));
         let inside = |key: &Key| key.0 == family && to.is_none_or(|to| &key.1[..] < to);
         let mut rows: BTreeMap<&Key, Option<&Bytes>> = BTreeMap::new();
@@ -128,7 +139,7 @@ impl Reader for Disk {
             self.used_pending.set(true);
             rows.insert(key, value.as_ref());
         }
-        for (key, value) in rows {
+        for (key, value) in order.arrange(rows.into_iter()) {
             self.look(key)?;
             if let Some(value) = value
                 && visit(&key.1, value.clone()).is_break()

@@ -148,9 +148,17 @@ fn batches_ask_for_several_keys_of_the_moment() {
     }
 }
 
-/// What `service Kv` has and no operation is: `Pipe` carries all the others, and the SDK goes through it. Streams and overlaps have no place in
-/// a history of operations: the simulator's readers check streams, and the command line's tests both on real nodes.
-const NO_OPERATIONS: [&str; 6] = ["Pipe", "Changes", "Pull", "Ack", "Consumers", "Overlap"];
+/// The calls of `service Kv` that are not operations in a history. `Pipe` carries the other calls. The simulator checks change streams with
+/// its readers, and `Clear` with the focus `lifetimes`. The command line's tests cover streams and overlaps on real nodes.
+const NO_OPERATIONS: [&str; 7] = [
+    "Pipe",
+    "Changes",
+    "Pull",
+    "Ack",
+    "Consumers",
+    "Overlap",
+    "Clear",
+];
 
 #[test]
 fn every_verb_of_the_service_is_in_some_workload() {
