@@ -135,8 +135,10 @@ impl CsvReader {
             || columns.action == RowAction::Increment(column);
         let text = if !is_selected || self.cells == Some(Cells::Text) {
             Ok(cell.text.clone())
+        } else if column == columns.key || Some(column) == columns.sort {
+            cell.key()
         } else if is_identifier {
-            cell.identifier()
+            cell.element()
         } else {
             cell.value(self.cells, self.header.separator == b',')
         };

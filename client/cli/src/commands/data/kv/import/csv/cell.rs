@@ -33,11 +33,19 @@ impl Cell {
         self.text.trim().is_empty()
     }
 
-    /// Returns the text of a key or a set element, which is never converted.
+    /// Returns the text of a set element, which is never converted.
+    ///
+    /// # Errors
+    /// If a spreadsheet appears to have changed the original text.
+    pub(super) fn element(&self) -> Result<String, String> {
+        check_intact(self.text.trim()).map(|()| self.text.clone())
+    }
+
+    /// Returns the text of a key, which is never converted.
     ///
     /// # Errors
     /// If a spreadsheet or a data frame library appears to have changed the original text.
-    pub(super) fn identifier(&self) -> Result<String, String> {
+    pub(super) fn key(&self) -> Result<String, String> {
         let bare = self.text.trim();
         check_intact(bare)?;
         match bare.strip_suffix(".0") {
@@ -282,10 +290,10 @@ mod tests {
     #[test]
     fn an_identifier_is_never_converted() {
         for text in ["1.100", "12,5", "(12)", "12-", "TRUE", " a"] {
-            assert_eq!(cell(text, false).identifier().as_deref(), Ok(text));
+            assert_eq!(cell(text, false).key().as_deref(), Ok(text));
         }
         for damaged in ["1.0", "4.00638E+12", "#N/A"] {
-            assert!(cell(damaged, false).identifier().is_err(), "{damaged}");
+            assert!(cell(damaged, false).key().is_err(), "{damaged}");
         }
     }
 
