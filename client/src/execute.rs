@@ -265,6 +265,13 @@ pub(crate) async fn execute(
     }
 }
 
+/// The failure of a request that is newer than the node, which therefore finds no body in it.
+fn unsupported() -> (AttemptFailure, Error) {
+    let message = "this node's version does not support the request: upgrade the node";
+    let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
+    (AttemptFailure::RejectedByNode, error)
+}
+
 /// Classifies an error that applied nothing, and replaces the connection if its credentials failed.
 fn rejected(endpoint: &Arc<Endpoint>, stream: &Arc<Stream>, reason: &str) -> AttemptFailure {
     match reason == "UNAUTHENTICATED" && endpoint.reauthenticate(stream) {
@@ -571,12 +578,7 @@ impl<'a> CallExecution<'a> {
         match outcome {
             Err(StreamFailure::NotSent(error)) => Err((AttemptFailure::NotSent, error)),
             Err(StreamFailure::Broken(why)) => Err((AttemptFailure::Broken, self.broken(&why))),
-            // A node finds no body in a request that is newer than itself.
-            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
-                let message = "this node's version does not support the request: upgrade the node";
-                let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
-                Err((AttemptFailure::RejectedByNode, error))
-            }
+            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => Err(unsupported()),
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
                 let ended = match (&self.plan.body, error.reason()) {
@@ -623,6 +625,12 @@ impl<'a> CallExecution<'a> {
             Err(StreamFailure::Broken(why)) => {
                 self.sent(index, &stream);
                 Err((AttemptFailure::Broken, self.broken(&why)))
+            }
+            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
+                self.progress
+                    .unknown
+                    .store(unknown_before, Ordering::Relaxed);
+                Err(unsupported())
             }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, false);

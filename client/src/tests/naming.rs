@@ -97,7 +97,7 @@ async fn the_session_of_a_write_with_an_unknown_outcome_is_not_reused() {
     cluster.nodes[1].fault(Fault::Silence);
     tokio::select! {
         reply = increment(&client).into_future() => panic!("{reply:?}"),
-        () = until(|| cluster.seen().len() == 5) => {}
+        () = until(|| cluster.seen().len() >= 5) => {}
     }
     assert_ne!(session(increment(&client).await.unwrap()), second);
 }
