@@ -166,15 +166,14 @@ impl Table {
     }
 
     /// Checks that each commit of the sink continues where the one before it ended. Looks at the newest `commits`
-    /// commits, but not beyond the checkpoint.
+    /// commits of the sink, but not beyond the checkpoint.
     pub(super) fn check_continuity(
         &self,
         snapshot: &SnapshotRef,
-        commits: u64,
+        mut commits: u64,
     ) -> anyhow::Result<()> {
         let checkpoint = snapshot.log_segment().checkpoint_version;
-        let after_checkpoint = checkpoint.map_or(0, |it| it + 1);
-        let oldest = after_checkpoint.max((snapshot.version() + 1).saturating_sub(commits));
+        let oldest = checkpoint.map_or(0, |it| it + 1);
         let mut newer = None::<(Version, i64)>;
         for version in (oldest..=snapshot.version()).rev() {
             let Some(mark) = self.read_commit(version)?.and_then(|it| it.mark) else {
@@ -190,7 +189,8 @@ impl Table {
                     mark.position
                 );
             }
-            let Some(previous) = mark.previous else {
+            commits -= 1;
+            let Some(previous) = mark.previous.filter(|_| commits > 0) else {
                 break;
             };
             newer = Some((version, previous));

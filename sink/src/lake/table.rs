@@ -49,8 +49,8 @@ const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
 /// every file of the table, so frequent checkpoints take much space.
 const CHECKPOINT_INTERVAL: u64 = 100;
 
-/// How many commits are checked for continuity on every read of the log. All commits since the last checkpoint are
-/// checked at startup and before the next checkpoint.
+/// How many of the sink's commits are checked for continuity on every read of the log. All commits since the last
+/// checkpoint are checked at startup and before the next checkpoint.
 const RECENT_COMMITS: u64 = 3;
 
 /// How many log files are read at the same time. The kernel's default of 1000 can exceed the limit on open files.
