@@ -275,14 +275,6 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         text += &repair::differences(&world);
         violations.push(("converges".into(), text));
     }
-    violations.extend(
-        world
-            .fences
-            .violations
-            .iter()
-            .take(3)
-            .map(|v| named("fences", v)),
-    );
     violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
@@ -298,6 +290,17 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     );
     violations.extend(unrecovered.iter().map(|text| named("recovery", text)));
     violations.extend(leftover.iter().map(|text| named("cleanup", text)));
+    if converged {
+        world.write_collected_rows();
+    }
+    violations.extend(
+        world
+            .fences
+            .violations
+            .iter()
+            .take(3)
+            .map(|v| named("fences", v)),
+    );
     Run {
         seed,
         trace: world.trace(),

@@ -5,7 +5,8 @@
 //! - F3: if a node would report a replica's row as the current value of a failed compare-and-set, the row has the version that
 //!   failed the condition, or a strong write that had not completed before the compare-and-set began.
 //!
-//! A node can forward its read to any replica, so F3 is checked against all of them.
+//! A node can forward its read to any replica, so F3 is checked against all of them. Workloads move on to new keys, so a run
+//! ends with strong writes to registers that were garbage-collected (`World::write_collected_rows`).
 
 use std::collections::BTreeMap;
 
@@ -28,10 +29,17 @@ struct Register {
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     registers: BTreeMap<Row, Register>,
+    /// The final writes that have no reply yet: their rows and start times, by operation number.
+    pub(super) final_writes: BTreeMap<u64, (Row, u64)>,
     pub(super) violations: Vec<String>,
 }
 
 impl Fences {
+    /// The rows for which a fencing number was returned.
+    pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.registers.keys()
+    }
+
     /// Checks a strong write, or a strong read that found a value. `began_ns` is the start of the operation's first attempt.
     pub(super) fn replied(
         &mut self,

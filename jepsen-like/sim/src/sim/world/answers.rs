@@ -1,20 +1,66 @@
 //! Combines the replies of multi-request operations, and checks invariants on replies.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::register::fence::is_current;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
 use hansa_jepsen_check::history::Record;
 
-use super::{CLIENT_US, Todo, World};
+use super::{CLIENT_US, PATIENCE_US, Todo, World};
 use crate::sim::client::{self, Asked, Open};
 use crate::sim::several::Step;
 
+/// The most garbage-collected registers that a run writes again.
+const FINAL_WRITES_MAX: usize = 12;
+
 impl World {
+    /// Writes registers whose tombstones were collected, so that their fencing numbers are checked once more. The writes are not
+    /// part of the history, so this must come after all other checks.
+    pub(in crate::sim) fn write_collected_rows(&mut self) {
+        let is_collected = |row: &&Row| {
+            let mut disks = self.nodes.values().map(|node| &node.disk);
+            is_register(row)
+                && disks.all(|disk| matches!(disk.get(Family::Data, row.as_bytes()), Ok(None)))
+        };
+        let rows: Vec<Row> = self
+            .fences
+            .rows()
+            .filter(is_collected)
+            .take(FINAL_WRITES_MAX)
+            .cloned()
+            .collect();
+        let nodes: Vec<_> = self.nodes.keys().copied().collect();
+        let now_ns = self.now_ns();
+        for (row, node) in rows.into_iter().zip(nodes.into_iter().cycle()) {
+            self.next_op += 1;
+            let number = self.next_op;
+            let put = Command::Put(row.clone(), Bytes::from_static(b"again"));
+            let request = Request::new(put, Level::Strong, Duration::ZERO);
+            self.fences.final_writes.insert(number, (row, now_ns));
+            self.after(CLIENT_US, Todo::Ask(node, number, Box::new(request)));
+        }
+        let deadline_us = self.now_us + PATIENCE_US;
+        while self.now_us < deadline_us && !self.fences.final_writes.is_empty() {
+            self.run_until(self.now_us + 100_000);
+        }
+    }
+
+    /// Checks the reply to an operation if it is one of those writes.
+    pub(super) fn final_write_answered(&mut self, number: u64, result: &Result<Reply, Refusal>) {
+        if let Some((row, began_ns)) = self.fences.final_writes.remove(&number)
+            && let Ok(Answer::Written { etag, .. }) = result.as_ref().map(|reply| &reply.answer)
+        {
+            let now_ns = self.now_ns();
+            self.fences.replied(&row, etag, true, began_ns, now_ns);
+        }
+    }
+
     /// Takes an answer for the operation of a process; gives what it comes to, once it is whole.
     pub(super) fn put_together(
         &mut self,
