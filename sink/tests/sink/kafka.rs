@@ -193,7 +193,9 @@ async fn topic_converges_after_a_rejection_an_outage_and_a_rewind() {
     }
     until("the missed ones", async || topic.compacted() == rows).await;
     client.remove("carts", "orders/1", "rum").await.unwrap();
-    until("a deletion", async || topic.compacted().len() == 3).await;
+    // A mock partition keeps only 5 MiB, so repeats of the large row could displace the messages below.
+    client.delete("profiles", b"orders/\xff").await.unwrap();
+    until("the deletions", async || topic.compacted().len() == 2).await;
     assert!(!world.said().contains("delivery failed"), "no try was used");
     world.says("librdkafka: FAIL").await;
 
