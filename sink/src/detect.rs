@@ -15,7 +15,10 @@ use hansa_client::{Bytes, Call, Change, ChangeKind, Client, Consistency, Cursor,
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::follow::{HistoryProbe, Source, cursor_time_ms, is_too_old, may_pass, milliseconds};
+use crate::follow::{
+    HistoryProbe, STABLE_LAG, Source, cursor_time_ms, is_caught_up, is_too_old, may_pass,
+    milliseconds,
+};
 use crate::health::Dependency;
 
 /// How many subjects one window may have: some 100 MB with keys of usual length.
@@ -124,7 +127,7 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
         fallbacks = fallback_starts(rule.window);
         let after = Restart {
             value: page.cursor.to_string().into(),
-            time_ms: cursor_time_ms(&page),
+            time_ms: cursor_time_ms(&page, last.as_ref().and_then(|it| it.time_ms)),
         };
         // A stream from now begins with a page without changes.
         let before = last.replace(after.clone()).unwrap_or_else(|| after.clone());
@@ -146,8 +149,7 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
         }
         source.health.delivered(page.changes.len());
         let is_over = |window: &Window| {
-            let stale = page.receipt.staleness.filter(|_| !page.more);
-            stale.is_some_and(|it| window.opened_at.elapsed() > rule.window + it)
+            is_caught_up(&page) && window.opened_at.elapsed() > rule.window + STABLE_LAG
         };
         let value = match open.as_mut().filter(|it| !is_over(it)) {
             None => after.value,

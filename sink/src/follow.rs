@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
 
 use crate::health::{Dependency, Health};
-pub(crate) use history::{HistoryProbe, cursor_time_ms, is_too_old};
+pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up, is_too_old};
 
 /// How long to pause before a call is made again: as long as a stream does.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);

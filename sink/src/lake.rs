@@ -94,7 +94,7 @@ async fn feed(
     };
     let mut follower = source.follow(client, start);
     let mut page = follower.next().await?;
-    let mut time_ms = cursor_time_ms(&page);
+    let mut time_ms = cursor_time_ms(&page, saved.time_ms);
     let mut probe = HistoryProbe::default();
     let (mut committed_at, mut saved_at) = (None::<Instant>, Instant::now());
     let (mut buffered, mut bytes) = (Vec::<Change>::new(), 0);
@@ -118,7 +118,7 @@ async fn feed(
             (saved, saved_at, bytes) = (next, Instant::now(), 0);
             committed_at = Some(saved_at);
         } else if buffered.is_empty()
-            && next.cursor != saved.cursor
+            && (next.cursor != saved.cursor || next.time_ms != saved.time_ms)
             && saved_at.elapsed() >= CURSOR_SAVE_INTERVAL
         {
             let mark = next.clone();
@@ -131,7 +131,7 @@ async fn feed(
         let wake = due.min(Instant::now() + CURSOR_SAVE_INTERVAL);
         if let Ok(next_page) = timeout_at(wake, follower.next()).await {
             page = next_page?;
-            time_ms = cursor_time_ms(&page);
+            time_ms = cursor_time_ms(&page, time_ms);
         }
     }
 }

@@ -5,12 +5,15 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use hansa_client::{ChangePage, Client, Error, Start};
+use hansa_client::{ChangeKind, ChangePage, Client, Error, Start};
 
 use super::{Source, milliseconds};
 
 /// The time between two probes, and the time limit of one. Nodes always keep this much history.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How far level `stable` can be behind before a page names the replicas that it waits for.
+pub(crate) const STABLE_LAG: Duration = Duration::from_secs(3);
 
 /// Checks from time to time how far back the history reaches.
 pub(crate) struct HistoryProbe {
@@ -56,10 +59,22 @@ impl HistoryProbe {
     }
 }
 
-/// The approximate Unix time of the cursor of a page that has just arrived.
-pub(crate) fn cursor_time_ms(page: &ChangePage) -> Option<i64> {
-    let time = SystemTime::now().checked_sub(page.receipt.staleness?)?;
-    Some(milliseconds(time))
+/// Whether a stream at level `stable` is at most [`STABLE_LAG`] behind after this page. Such pages report no staleness.
+pub(crate) fn is_caught_up(page: &ChangePage) -> bool {
+    !page.more && page.waits_for.is_empty()
+}
+
+/// Estimates the Unix time of the cursor of a page that has just arrived. `previous` is the time of the cursor before it.
+pub(crate) fn cursor_time_ms(page: &ChangePage, previous: Option<i64>) -> Option<i64> {
+    let recent = SystemTime::now() - STABLE_LAG;
+    let time = match page.changes.last() {
+        _ if is_caught_up(page) => Some(recent),
+        Some(change) if change.kind != ChangeKind::Row => Some(change.written_at),
+        // The cursor keeps up with the stream during the initial scan, however old the rows are.
+        Some(_) if page.waits_for.is_empty() => Some(recent),
+        _ => None,
+    };
+    time.map(milliseconds).max(previous)
 }
 
 /// Whether a [`Follower`](super::Follower) failed because its cursor has left the history.

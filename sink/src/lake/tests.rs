@@ -164,7 +164,7 @@ async fn table_stops_after_a_restore_but_not_after_a_delete() {
     assert!(fixture.append().unwrap());
     fixture.delta_rs("table().restore(2)");
     fixture.assert_stops("restored or overwritten");
-    fixture.delta_rs("table().restore(3)\nassert positions() == [1, 3]");
+    fixture.delta_rs("table().restore(4)\nassert positions() == [1, 3]");
     assert!(fixture.append().unwrap());
 
     // The gap is also found if the log no longer shows the restore.
