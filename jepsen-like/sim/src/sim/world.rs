@@ -760,6 +760,7 @@ impl World {
 
     fn answered(&mut self, number: u64, result: Result<Reply, Refusal>) {
         self.late_answered(number, &result);
+        self.final_write_answered(number, &result);
         if let Some(record) = self.finals.remove(&number) {
             self.finish_final(record, &result);
             return;
