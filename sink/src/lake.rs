@@ -27,6 +27,7 @@ mod table;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -53,6 +54,9 @@ const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Lake {
     pub(crate) location: TableLocation,
     pub(crate) every: Duration,
+    /// Whether this process has seen the table. It outlives restarts of the sink, so that they do not replace a deleted
+    /// table with a new one.
+    pub(crate) has_existed: AtomicBool,
 }
 
 /// Feeds the table until a permanent error occurs.
@@ -60,7 +64,7 @@ pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow
     let (store, root) = lake.location.open()?;
     let table = Table::new(store, root);
     loop {
-        feed(client, source, lake.every, &table).await?;
+        feed(client, source, lake, &table).await?;
         source.health.warn(
             "the table's latest commit is from another writer; resuming from the cursor of that \
              commit",
@@ -69,15 +73,16 @@ pub(crate) async fn run(client: &Client, source: &Source, lake: &Lake) -> anyhow
 }
 
 /// Resumes from the table's mark. Returns when another writer has replaced the mark.
-async fn feed(
-    client: &Client,
-    source: &Source,
-    every: Duration,
-    table: &Table,
-) -> anyhow::Result<()> {
-    let mut saved = access(source, table, Table::resume)
-        .await?
-        .unwrap_or_else(|| Mark::initial(&source.keyspace, &source.key_prefix));
+async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> anyhow::Result<()> {
+    let every = lake.every;
+    let mark = access(source, table, Table::resume).await?;
+    let has_existed = lake.has_existed.fetch_or(mark.is_some(), Ordering::Relaxed);
+    ensure!(
+        mark.is_some() || !has_existed,
+        "the table no longer exists: restore it, or restart hansa-sink to create a new table from \
+         the existing rows"
+    );
+    let mut saved = mark.unwrap_or_else(|| Mark::initial(&source.keyspace, &source.key_prefix));
     ensure!(
         saved.keyspace == source.keyspace && saved.key_prefix == source.key_prefix,
         "the table was created for keyspace {:?} with key prefix {:?}: use the same `from` \
@@ -117,6 +122,7 @@ async fn feed(
             }
             (saved, saved_at, bytes) = (next, Instant::now(), 0);
             committed_at = Some(saved_at);
+            lake.has_existed.store(true, Ordering::Relaxed);
         } else if buffered.is_empty()
             && (next.cursor != saved.cursor || next.time_ms != saved.time_ms)
             && saved_at.elapsed() >= CURSOR_SAVE_INTERVAL

@@ -173,7 +173,7 @@ impl Table {
         mut commits: u64,
     ) -> anyhow::Result<()> {
         let checkpoint = snapshot.log_segment().checkpoint_version;
-        let oldest = checkpoint.map_or(0, |it| it + 1);
+        let oldest = checkpoint.unwrap_or(0);
         let mut newer = None::<(Version, i64)>;
         for version in (oldest..=snapshot.version()).rev() {
             let Some(mark) = self.read_commit(version)?.and_then(|it| it.mark) else {

@@ -124,7 +124,8 @@ impl Table {
                 ensure!(
                     base.is_initial(),
                     "the table was deleted while the sink was running, so the sink did not \
-                     commit: the next start creates a new table from the existing rows"
+                     commit: restore it, or restart hansa-sink to create a new table from the \
+                     existing rows"
                 );
                 self.create(base)?;
                 attempted = Some(0);

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use delta_kernel::Snapshot;
 use delta_kernel::arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use object_store::RetryConfig;
 use object_store::aws::AmazonS3Builder;
@@ -219,6 +220,19 @@ async fn table_detects_overwritten_commits_and_its_deletion() {
     let error = fixture.append().unwrap_err();
     assert!(error.to_string().contains("was deleted"), "{error:#}");
     assert!(!fixture.folder.path().exists());
+
+    // The commit after the gap is compared with the commit at the checkpoint.
+    let mut fixture = Fixture::new(1);
+    let snapshot = Snapshot::builder_for("file:///").build(&*fixture.table.engine);
+    snapshot
+        .unwrap()
+        .checkpoint(&*fixture.table.engine, None)
+        .unwrap();
+    for _ in 0..2 {
+        assert!(fixture.append().unwrap());
+    }
+    fs::write(fixture.commit(2), foreign).unwrap();
+    fixture.assert_stops("the table has a gap");
 }
 
 #[tokio::test(flavor = "multi_thread")]

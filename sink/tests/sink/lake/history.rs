@@ -28,9 +28,10 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
     let node = Node::start(&[("HANSA_HISTORY_BYTES", "1MiB")]).await;
     let (client, folder) = (&node.client, node.folder.path());
     let table = |name: &str, every: &str| {
+        let prefix = if name == "slow" { "logins" } else { name };
         let folder = folder.display();
         format!(
-            "[[sink]]\nname = '{name}'\nfrom = {{ keyspace = 'data', key_prefix = '{name}/' }}\n\
+            "[[sink]]\nname = '{name}'\nfrom = {{ keyspace = 'data', key_prefix = '{prefix}/' }}\n\
              to = 'file://{folder}/{name}'\nevery = '{every}'\n"
         )
     };
@@ -72,7 +73,7 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
         let filler = client.put("data", format!("other/{key}"), vec![0_u8; 100_000]);
         filler.await.unwrap();
     }
-    client.put("data", "slow/1", "").await.unwrap();
+    // This is the last write, so a cursor that includes it stays valid however much history is dropped.
     client.put("data", "logins/ada", "").await.unwrap();
     let written_ms = UNIX_EPOCH.elapsed().unwrap().as_millis();
     until("the history to move on", async || {
@@ -86,7 +87,7 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
         saved_cursor(&folder.join("idle")).unwrap().1 > written_ms
     })
     .await;
-    until("an early commit", async || position("slow") == Some(1)).await;
+    until("an early commit", async || position("slow") == Some(2)).await;
     until("the saved counts", async || {
         let saved = serde_json::from_slice::<Json>(&row("logins").await.unwrap());
         saved.is_ok_and(|it| it["counts"][0][1] == 2)
@@ -98,11 +99,11 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
     client.put("alerts", "late", first_row).await.unwrap();
     let tables = table("idle", "1s") + &table("slow", "1s");
     let _running = node.run(&(tables + &detector("logins") + &detector("late")), &[]);
-    for key in ["idle/1", "slow/2", "logins/ada"] {
+    for key in ["idle/1", "logins/ada"] {
         client.put("data", key, "").await.unwrap();
     }
     until("both tables", async || {
-        (position("idle"), position("slow")) == (Some(1), Some(2))
+        (position("idle"), position("slow")) == (Some(1), Some(3))
     })
     .await;
     until("the alert", async || {
@@ -114,6 +115,16 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
         row("late/logins/eve").await.is_some()
     })
     .await;
+
+    // The supervisor restarts a failed sink, which must not replace a deleted table.
+    fs::rename(folder.join("idle"), folder.join("deleted")).unwrap();
+    client.put("data", "idle/2", "").await.unwrap();
+    until("the error after a restart", async || {
+        node.log().contains("the table no longer exists")
+    })
+    .await;
+    assert_eq!(position("idle"), None);
+
     let log = node.log();
     assert!(
         log.contains("sink late: the saved position is older"),
