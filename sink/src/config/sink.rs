@@ -205,6 +205,8 @@ impl Sink {
             &[OF_MEMBERS, &["secret_file", "match", "mode"]],
         )?;
         let mut membership = self.membership(Beginning::Now, BATCH)?;
+        // A receiver of several events per subject must fail the later events too, so this needs an explicit setting.
+        membership.batch_per_key = self.batch_per_key.or(self.batch).unwrap_or(1);
         let mode = self.mode.unwrap_or_default();
         if mode == Mode::Structured {
             ensure!(
@@ -212,8 +214,7 @@ impl Sink {
                 "`batch` and `batch_per_key` do not apply to structured mode, which sends one \
                  event per request: remove them"
             );
-            (membership.batch, membership.batch_per_key) = (1, 1);
-            membership.workers = STRUCTURED_WORKERS;
+            (membership.batch, membership.workers) = (1, STRUCTURED_WORKERS);
         }
         let filter = Filter::new(self.from.fields.as_ref().unwrap_or(&BTreeMap::new()))?;
         let file = self.secret_file.as_ref();

@@ -66,7 +66,7 @@ async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter(
     let noted = Arc::clone(&taken);
     let receiver = Receiver::start(move |request, earlier| choosy(&noted, request, earlier));
     let sinks = recipe("toml", "\"mails\"").replace("127.0.0.1:8080", &receiver.address)
-        + "tries = 5\ntimeout = '2s'\n";
+        + "batch = 20\ntries = 5\ntimeout = '2s'\n";
     let mut running = world.run(&sinks);
     world.says("sink mails: reading changes").await;
     for step in 0..3 {
@@ -210,7 +210,8 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
     let sinks = [
         "region = 'us-east'\nmetrics_listen = '127.0.0.1:0'\n".to_owned(),
         hook("broken", &receiver, "").replace("'profiles'", "'later'"),
-        hook("hot", &receiver, "").replace(" }", ", start = 'rows' }"),
+        hook("hot", &receiver, "batch = 20").replace(" }", ", start = 'rows' }"),
+        hook("plain", &receiver, "").replace("'plain/' }", "'hot/', start = 'rows' }"),
         hook("single", &receiver, "mode = 'structured'"),
         hook("partial", &receiver, ""),
         hook("counting", &receiver, ""),
@@ -252,6 +253,7 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
 
     for (name, count) in [
         ("hot", 40),
+        ("plain", 2),
         ("single", 1),
         ("partial", 1),
         ("counting", 1),
@@ -275,6 +277,7 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
     assert!(single.body.starts_with('{') && single.events[0]["data"] == "first");
     let hot = &receiver.requests("/hot")[0].events;
     assert_eq!(hot.len(), 20);
+    assert_eq!(receiver.requests("/plain")[0].events.len(), 1);
     assert!(hot.is_sorted_by_key(|it| it["sort"].to_string()));
     world.says("sink broken: reading changes").await;
 }
