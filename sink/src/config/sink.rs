@@ -172,6 +172,7 @@ impl Sink {
         Ok(SinkKind::Lake(Lake {
             location: TableLocation::parse(to)?,
             every: every.map_or(Ok(EVERY), |it| time("every", it, SPANS))?,
+            has_existed: false.into(),
         }))
     }
 
