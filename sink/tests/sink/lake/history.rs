@@ -69,7 +69,8 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
     let (first, _) = saved_cursor(&folder.join("idle")).unwrap();
     let first_row = row("logins").await.unwrap();
     client.put("data", "logins/ada", "").await.unwrap();
-    for key in 0..30 {
+    // The filler exceeds both the history and the 4 MiB of recent changes that a node keeps in memory.
+    for key in 0..60 {
         let filler = client.put("data", format!("other/{key}"), vec![0_u8; 100_000]);
         filler.await.unwrap();
     }
