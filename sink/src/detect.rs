@@ -15,9 +15,9 @@ use hansa_client::{Bytes, Call, Change, ChangeKind, Client, Consistency, Cursor,
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use crate::clock::milliseconds;
 use crate::follow::{
     HistoryProbe, STABLE_LAG, Source, cursor_time_ms, is_caught_up, is_too_old, may_pass,
-    milliseconds,
 };
 use crate::health::Dependency;
 

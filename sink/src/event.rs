@@ -10,7 +10,7 @@ use hansa_client::{Bytes, Change, ChangeKind, Value};
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
 
-use crate::follow::milliseconds;
+use crate::clock::milliseconds;
 
 /// The last millisecond of the year 9999, behind which RFC 3339 has no spelling.
 const TIME_MS_MAX: i64 = 253_402_300_799_999;

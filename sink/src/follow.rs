@@ -3,7 +3,7 @@
 mod history;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
@@ -89,10 +89,4 @@ impl Follower<'_> {
 /// Whether a call that may be repeated is made again after this error.
 pub(crate) fn may_pass(error: &Error) -> bool {
     Changes::goes_on_after(error) || error.applied() == Applied::Maybe
-}
-
-/// Milliseconds since 1970, before which no clock of a node lies.
-pub(crate) fn milliseconds(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |it| it.as_millis() as i64)
 }

@@ -27,6 +27,7 @@
 //! 9. `import.rs`: the `import` command, which is independent of the sinks.
 
 mod backoff;
+mod clock;
 mod config;
 mod connect;
 mod detect;

@@ -37,8 +37,9 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use crate::clock::milliseconds;
 use crate::event::{self, Payload};
-use crate::follow::{Source, milliseconds};
+use crate::follow::Source;
 use crate::member::{Contact, DeliveryOutcome, Destination, Position, Verdict};
 use answer::WebhookResponse;
 pub(crate) use filter::Filter;

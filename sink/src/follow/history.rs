@@ -7,7 +7,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hansa_client::{ChangeKind, ChangePage, Client, Error, Start};
 
-use super::{Source, milliseconds};
+use super::Source;
+use crate::clock::milliseconds;
 
 /// The time between two probes, and the time limit of one. Nodes always keep this much history.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);

@@ -20,7 +20,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::{Counters, Dependency, Health, State};
-use crate::follow::{PAUSE, milliseconds};
+use crate::clock::milliseconds;
+
+/// The pause after a connection could not be accepted, which usually means that no file descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The maximum number of open connections, which leaves the process's file descriptors to the sinks.
 const CONNECTIONS_MAX: usize = 128;
@@ -51,7 +54,7 @@ pub(crate) async fn listen(address: SocketAddr, sinks: Arc<[Arc<Health>]>) -> an
                     connections.spawn(serve(stream, Arc::clone(&sinks)));
                 }
                 // The process may be out of file descriptors for a moment.
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             }
         }
     });

@@ -1,6 +1,6 @@
 //! Converts Parquet values to their usual text forms, as defined by each column's logical type.
 //!
-//! The types are specified in `LogicalTypes.md` of the Parquet format. Times have a fixed number of fractional digits
+//! The types are specified in the Parquet format's "Logical Type Definitions". Times have a fixed number of fractional digits
 //! for their column's unit, so that they sort chronologically when they are used as sort keys.
 
 use anyhow::{Context as _, bail, ensure};

@@ -10,8 +10,8 @@ use delta_kernel::arrow::array::{
 use delta_kernel::schema::{DataType, StructField, StructType};
 use hansa_client::{Bytes, Change, Value};
 
+use crate::clock::milliseconds;
 use crate::event::{field, id};
-use crate::follow::milliseconds;
 
 /// The column that numbers the changes.
 pub(super) const POSITION: &str = "position";

@@ -40,7 +40,7 @@ use uuid::Uuid;
 use super::columns::{self, Day};
 use super::mark::{self, Mark};
 use super::{location, protocol};
-use crate::follow::milliseconds;
+use crate::clock::milliseconds;
 
 /// The `engineInfo` of the sink's commits.
 const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
