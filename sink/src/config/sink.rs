@@ -231,12 +231,7 @@ impl Sink {
         // A write that has lost must not be the last message of its key.
         membership.spec = membership.spec.current_only();
         let more = self.kafka.clone().unwrap_or_default();
-        let topic = Topic::new(
-            address,
-            &more,
-            membership.timeout,
-            self.prune.unwrap_or(true),
-        )?;
+        let topic = Topic::new(address, &more, membership.timeout, self.prune)?;
         Ok(SinkKind::Kafka(membership, topic))
     }
 

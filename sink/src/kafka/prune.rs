@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::{MutexGuard, PoisonError};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use hansa_client::{Change, Changes, Start};
 use rdkafka::Message as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -59,13 +59,31 @@ impl fmt::Display for Unavailable {
 
 impl std::error::Error for Unavailable {}
 
-fn read_error(error: KafkaError) -> anyhow::Error {
-    match error.rdkafka_error_code() {
-        Some(RDKafkaErrorCode::TopicAuthorizationFailed) => anyhow!(
+/// The Kafka user may not read the topic.
+#[derive(Debug)]
+struct Unreadable;
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
             "cannot check the topic for rows that were deleted in Hansa, because the Kafka user \
              may not read it: grant the user Read on the topic, or set `prune = false` to leave \
-             such rows in the topic"
-        ),
+             such rows in the topic",
+        )
+    }
+}
+
+impl std::error::Error for Unreadable {}
+
+/// Whether the sink only warns about a failure to prune. Earlier releases did not read the topic, so a configuration that does not
+/// request pruning must keep working with a Kafka user that may only write.
+fn is_tolerated(error: &anyhow::Error, prune: Option<bool>) -> bool {
+    prune.is_none() && error.is::<Unreadable>()
+}
+
+fn read_error(error: KafkaError) -> anyhow::Error {
+    match error.rdkafka_error_code() {
+        Some(RDKafkaErrorCode::TopicAuthorizationFailed) => Unreadable.into(),
         _ => Unavailable(error.to_string()).into(),
     }
 }
@@ -106,7 +124,7 @@ impl Kafka {
     }
 
     pub(super) fn needs_pruning_check(&self, position: Position) -> bool {
-        self.topic.prune && !self.prepared().is_some_and(|it| it.covers(position))
+        self.topic.prune != Some(false) && !self.prepared().is_some_and(|it| it.covers(position))
     }
 
     /// Prunes the topic if the consumer may have skipped deletes. No worker delivers changes in the meantime.
@@ -124,9 +142,15 @@ impl Kafka {
             let is_temporary = |error: &anyhow::Error| error.is::<Unavailable>();
             let prune = || self.prune(position.generation);
             let health = &self.source.health;
-            health
+            match health
                 .wait_out(Dependency::Destination, is_temporary, prune)
-                .await?;
+                .await
+            {
+                Err(error) if is_tolerated(&error, self.topic.prune) => {
+                    health.log(&format!("warning: {error}"));
+                }
+                outcome => outcome?,
+            }
         }
         *self.prepared() = Some(Prepared {
             generation: position.generation,
@@ -232,5 +256,22 @@ impl Kafka {
                 Err(error) => return Err(error).context("cannot scan the existing rows"),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_read_permission_stops_only_a_sink_that_requests_pruning() {
+        let error = |code| read_error(KafkaError::MessageConsumption(code));
+        let denied = error(RDKafkaErrorCode::TopicAuthorizationFailed);
+        assert!(is_tolerated(&denied, None));
+        assert!(!is_tolerated(&denied, Some(true)));
+        assert!(!is_tolerated(
+            &error(RDKafkaErrorCode::AllBrokersDown),
+            None
+        ));
     }
 }

@@ -56,8 +56,8 @@ const LOG_LEVELS: [RDKafkaLogLevel; 8] = [
 pub(crate) struct Topic {
     pub(super) name: String,
     pub(super) timeout: Duration,
-    /// Whether the sink removes rows from the topic whose deletes it has missed.
-    pub(super) prune: bool,
+    /// Whether the sink removes rows from the topic whose deletes it has missed. By default, it does so if it may read the topic.
+    pub(super) prune: Option<bool>,
     /// The settings that the producer and the reader share.
     settings: ClientConfig,
 }
@@ -68,7 +68,7 @@ impl Topic {
         address: &str,
         more: &Table,
         timeout: Duration,
-        prune: bool,
+        prune: Option<bool>,
     ) -> anyhow::Result<Topic> {
         let (brokers, name) = address.split_once('/').unwrap_or((address, ""));
         ensure!(
@@ -198,7 +198,7 @@ mod tests {
 
     fn topic(more: &str) -> Topic {
         let more: Table = toml::from_str(more).unwrap();
-        Topic::new("k1:9092/orders", &more, Duration::from_secs(1), true).unwrap()
+        Topic::new("k1:9092/orders", &more, Duration::from_secs(1), None).unwrap()
     }
 
     #[test]
