@@ -72,7 +72,7 @@ impl Config {
         }
         let metrics_listen = file.metrics_listen.map(|it| {
             it.parse::<SocketAddr>().ok().context(
-            "`metrics_listen` is not a valid address: write IP:PORT, such as \"127.0.0.1:9464\""
+            "`metrics_listen` is not a valid address: write IP:PORT, such as \"127.0.0.1:9470\""
         )
         });
         let endpoints = file.endpoints.iter();
