@@ -51,14 +51,20 @@ async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
         .await
     };
 
-    // A row that is stable before the table begins is in it as a row alone.
-    let mut stable = world.client.changes("profiles").key("orders/old").stable();
-    stable.next().await.unwrap().unwrap();
+    // A write that is not yet stable on the sink's node would appear twice: as an existing row, and as a put. The sink may choose any node.
+    let mut streams = Vec::new();
+    for client in world.node_clients().await {
+        let mut stable = client.changes("profiles").key("orders/old").stable();
+        stable.next().await.unwrap().unwrap();
+        streams.push(stable);
+    }
     world.put("orders/old", "before").await;
-    until("level stable", async || {
-        !stable.next().await.unwrap().unwrap().changes.is_empty()
-    })
-    .await;
+    for mut stable in streams {
+        until("level stable", async || {
+            !stable.next().await.unwrap().unwrap().changes.is_empty()
+        })
+        .await;
+    }
     let (mut running, mut written) = (vec![world.run(&sinks)], 1);
     holds(written).await;
 
@@ -106,6 +112,8 @@ async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
 
     let report = "\nimport glob, json\n\
         counts = duckdb.sql('SELECT count(*), count(DISTINCT id), count(DISTINCT position) FROM changes').fetchall()[0]\n\
+        repeated = duckdb.sql('SELECT kind, decode(key), position FROM changes QUALIFY count(*) OVER (PARTITION BY id) > 1').fetchall()\n\
+        assert not repeated, repeated\n\
         print(json.dumps([counts, len(glob.glob('orders/*/*.parquet')) - len(files), dict(newest)]))";
     let said = python(world.folder.path(), &(here(query().to_owned()) + report));
     let (counts, uncommitted, values): ([u64; 3], u64, BTreeMap<String, String>) =

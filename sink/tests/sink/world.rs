@@ -173,6 +173,17 @@ impl World {
         }
     }
 
+    /// One client for each node of a demo without TLS.
+    pub(crate) async fn node_clients(&self) -> Vec<Client> {
+        let (host, first) = self.url.rsplit_once(':').unwrap();
+        let (first, mut clients) = (first.parse::<u16>().unwrap(), Vec::new());
+        for (port, region) in (first..).zip(["us-east", "eu-central", "ap-northeast"]) {
+            let builder = Client::builder().endpoint(region, format!("{host}:{port}"));
+            clients.push(builder.build().await.unwrap());
+        }
+        clients
+    }
+
     /// Runs these sinks under the manual's head. What they print is added to the file `printed`, and they trust `authorities.crt` if it is there.
     pub(crate) fn run(&self, sinks: &str) -> Running {
         let (_, port) = self.url.rsplit_once(':').unwrap();
