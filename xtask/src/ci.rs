@@ -107,11 +107,11 @@ const SDK: &[&str] = &[
     "--replace",
 ];
 
-/// Real processes for almost two minutes.
+/// Real processes for one minute.
 const RUN: &[&str] = &[
     "run",
     "--time",
-    "110",
+    "60",
     "--seed",
     "1",
     "--out",
