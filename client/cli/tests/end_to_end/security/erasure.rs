@@ -64,9 +64,17 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
     bank.ends("kv get patients ada --level strong @de", 0, "Bonn");
     // The restored registers of the erased subject are stored, but a range neither lists nor counts them.
     bank.until("kv scan accounts --partition-keys @de", 0, "eve");
-    assert!(!bank.ok("kv scan accounts --partition-keys @de").contains("ada"));
+    assert!(
+        !bank
+            .ok("kv scan accounts --partition-keys @de")
+            .contains("ada")
+    );
     assert_eq!(bank.ok("kv scan accounts ada --count @de").trim(), "0");
-    bank.until("kv scan accounts eve --gt giro --descending @de", 0, "savings\t\t20");
+    bank.until(
+        "kv scan accounts eve --gt giro --descending @de",
+        0,
+        "savings\t\t20",
+    );
 
     let new = Bank::plain("new");
     let restore = format!("backup restore {} @de", bank.path("before").display());
