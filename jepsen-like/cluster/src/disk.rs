@@ -213,6 +213,16 @@ impl Disk {
         self.shared.lock().power_off();
     }
 
+    /// Like [`Disk::power_off`], but only if a file has unsynced writes. Returns whether the power is off.
+    pub fn power_off_if_unsynced(&self) -> bool {
+        let mut state = self.shared.lock();
+        let is_unsynced = state.has_unsynced_writes();
+        if is_unsynced {
+            state.power_off();
+        }
+        is_unsynced
+    }
+
     /// Changes the data of a node that does not run. Returns what was done, in words.
     ///
     /// # Errors

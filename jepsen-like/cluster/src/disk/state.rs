@@ -232,6 +232,12 @@ impl State {
         self.off.get_or_insert_with(Instant::now);
     }
 
+    /// Whether any file has writes that are not synced.
+    pub(super) fn has_unsynced_writes(&mut self) -> bool {
+        let mut files = self.tree.files().into_iter();
+        files.any(|ino| self.tree.content_mut(ino).is_ok_and(|it| it.is_dirty()))
+    }
+
     /// Changes the data. None when there is no data that could be changed so.
     pub(super) fn act_data(
         &mut self,

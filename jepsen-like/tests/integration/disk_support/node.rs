@@ -193,6 +193,13 @@ async fn round(
         // Not a wait for anything either: time to acknowledge what may not be.
         tokio::time::sleep(FAULTY).await;
     }
+    // On a busy machine, all random moments can fall between two writes. So the last cut waits for unsynced data.
+    if round == ROUNDS - 1 && accident.fault.is_none() && accident.written_off.is_none() {
+        while !bench.disk.power_off_if_unsynced() {
+            assert!(Instant::now() < until, "nothing is written");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
     // The first as the plan of a run does it; in the others, the power goes in the middle of a sync.
     if round > 0 {
         bench.disk.power_off();
