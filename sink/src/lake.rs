@@ -47,8 +47,11 @@ const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// How often the sink commits while nothing changes. Each commit also checks what other programs did to the table.
 const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The shortest time between two writes of the cursor file, which limits requests while the sink catches up.
-const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle sink writes the cursor file, unless the change history is too short for that interval.
+const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest wait for a page before the sink checks again whether to commit or to save its cursor.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The location of a table, and its commit interval.
 pub(crate) struct Lake {
@@ -125,7 +128,8 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
             lake.has_existed.store(true, Ordering::Relaxed);
         } else if buffered.is_empty()
             && (next.cursor != saved.cursor || next.time_ms != saved.time_ms)
-            && saved_at.elapsed() >= CURSOR_SAVE_INTERVAL
+            && (saved_at.elapsed() >= CURSOR_SAVE_INTERVAL
+                || probe.is_running_out(client, source, saved.time_ms).await)
         {
             let mark = next.clone();
             access(source, table, move |it| it.save_cursor(&mark)).await?;
@@ -134,7 +138,7 @@ async fn feed(client: &Client, source: &Source, lake: &Lake, table: &Table) -> a
         if is_due || must_commit {
             due = Instant::now() + every;
         }
-        let wake = due.min(Instant::now() + CURSOR_SAVE_INTERVAL);
+        let wake = due.min(Instant::now() + CHECK_INTERVAL);
         if let Ok(next_page) = timeout_at(wake, follower.next()).await {
             page = next_page?;
             time_ms = cursor_time_ms(&page, time_ms);
