@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use hansa_client::{Cursor, Start};
 use serde_json::Value as Json;
@@ -35,18 +35,16 @@ async fn caught_up_sinks_restart_after_the_history_has_moved_on() {
              to = 'file://{folder}/{name}'\nevery = '{every}'\n"
         )
     };
-    // The test has to run within one window.
+    // The test has to run within one window. Windows start at multiples of their length.
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let mut lengths = (3600..=12 * 3600_u64).rev();
+    let window = lengths.find(|it| it - now % it > 3600).unwrap();
     let detector = |name: &str| {
         format!(
             "[[sink]]\nname = '{name}'\nfrom = {{ keyspace = 'data', key_prefix = 'logins/' }}\n\
-             count = {{ by = 'key', window = '12h', above = 2 }}\nalerts = 'alerts'\n"
+             count = {{ by = 'key', window = '{window}s', above = 2 }}\nalerts = 'alerts'\n"
         )
     };
-    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let left = 12 * 3600 - now % (12 * 3600);
-    if left < 60 {
-        tokio::time::sleep(Duration::from_secs(left + 1)).await;
-    }
     let row = async |key: &str| client.get("alerts", key).await.unwrap().bytes().cloned();
     let position = |name: &str| newest(&folder.join(name)).map(|it| it.1);
     let is_in_history = async |cursor: Cursor| {
