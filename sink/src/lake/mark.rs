@@ -127,8 +127,9 @@ impl Mark {
 }
 
 impl Table {
-    /// Returns the mark of the table at `snapshot`. Fails if another program has removed the newest changes.
-    pub(super) fn find_mark(&self, snapshot: &SnapshotRef) -> anyhow::Result<Mark> {
+    /// Returns the mark of the table at `snapshot`. Fails if another program has removed the newest changes, or if the
+    /// newest `commits` commits of the sink have a gap.
+    pub(super) fn find_mark(&self, snapshot: &SnapshotRef, commits: u64) -> anyhow::Result<Mark> {
         let (mut found, mut is_data_discarded) = (None, false);
         for version in (0..=snapshot.version()).rev() {
             let Some(commit) = self.read_commit(version)? else {
@@ -140,6 +141,7 @@ impl Table {
             }
             is_data_discarded |= commit.discards_data;
         }
+        let newest = found.clone();
         let id = snapshot.get_app_id_version(MARK_APP_ID, &*self.engine)?;
         let checkpoint = snapshot.log_segment().checkpoint_version;
         // Readers ignore the commits up to the checkpoint. Such a commit may have been written after a log clean-up,
@@ -162,38 +164,39 @@ impl Table {
              table: restore the table to the sink's last commit, or set `to` to a new location",
             mark.position
         );
+        if let Some((version, newest)) = newest {
+            self.check_continuity(checkpoint.unwrap_or(0), version, &newest, commits)?;
+        }
         Ok(mark)
     }
 
-    /// Checks that each commit of the sink continues where the one before it ended. Looks at the newest `commits`
-    /// commits of the sink, but not beyond the checkpoint.
-    pub(super) fn check_continuity(
+    /// Checks that each commit of the sink continues where the one before it ended. Looks at `commits` commits of the
+    /// sink, from the one with `newest_version` and `newest` back to the version `oldest` at most.
+    fn check_continuity(
         &self,
-        snapshot: &SnapshotRef,
+        oldest: Version,
+        newest_version: Version,
+        newest: &Mark,
         mut commits: u64,
     ) -> anyhow::Result<()> {
-        let checkpoint = snapshot.log_segment().checkpoint_version;
-        let oldest = checkpoint.unwrap_or(0);
-        let mut newer = None::<(Version, i64)>;
-        for version in (oldest..=snapshot.version()).rev() {
+        let (mut newer_version, mut previous) = (newest_version, newest.previous);
+        for version in (oldest..newest_version).rev() {
+            let Some(expected) = previous.filter(|_| commits > 1) else {
+                break;
+            };
             let Some(mark) = self.read_commit(version)?.and_then(|it| it.mark) else {
                 continue;
             };
-            if let Some((newer_version, previous)) = newer {
-                ensure!(
-                    previous == mark.position,
-                    "the table has a gap, so the sink did not commit: commit {version} ends at \
-                     position {}, but commit {newer_version} continues from position {previous}. \
-                     A program that does not use conditional writes has probably overwritten a \
-                     commit: set `to` to a new location",
-                    mark.position
-                );
-            }
+            ensure!(
+                expected == mark.position,
+                "the table has a gap, so the sink did not commit: commit {version} ends at \
+                 position {}, but commit {newer_version} continues from position {expected}. \
+                 A program that does not use conditional writes has probably overwritten a \
+                 commit: set `to` to a new location",
+                mark.position
+            );
+            (newer_version, previous) = (version, mark.previous);
             commits -= 1;
-            let Some(previous) = mark.previous.filter(|_| commits > 0) else {
-                break;
-            };
-            newer = Some((version, previous));
         }
         Ok(())
     }

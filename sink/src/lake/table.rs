@@ -99,8 +99,7 @@ impl Table {
         let Some(snapshot) = self.snapshot()? else {
             return Ok(None);
         };
-        let mark = self.find_mark(&snapshot)?;
-        self.check_continuity(&snapshot, u64::MAX)?;
+        let mark = self.find_mark(&snapshot, u64::MAX)?;
         self.with_newest_cursor(mark).map(Some)
     }
 
@@ -131,12 +130,11 @@ impl Table {
                 attempted = Some(0);
                 continue;
             };
-            let mark = self.find_mark(&snapshot)?;
             let commits = match is_checkpoint_due(&snapshot) {
                 true => u64::MAX,
                 false => RECENT_COMMITS,
             };
-            self.check_continuity(&snapshot, commits)?;
+            let mark = self.find_mark(&snapshot, commits)?;
             // A commit without rows keeps the ID. An attempt whose response was lost is also found here.
             if mark.id == next.id && (has_tried_next || next.id != base.id) {
                 return Ok(Some(snapshot));
