@@ -159,6 +159,25 @@ impl Edge {
         names.is_witness(names.region_of(self.node))
     }
 
+    /// Rejects a request if this node has not joined the cluster yet.
+    fn check_joined(&self) -> Result<(), Failure> {
+        match self.is_joining() {
+            true => Err(Failure::refused(
+                Reason::NotHere,
+                NotServing::Joining.to_string(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Rejects a client's request if this node is a witness.
+    fn check_not_witness(&self, names: &Names) -> Result<(), Failure> {
+        match self.is_witness(names) {
+            true => Err(Failure::closed("a witness and does not serve clients")),
+            false => Ok(()),
+        }
+    }
+
     /// Publishes a newer topology to the whole node. Default levels are updated first, so that no request finds a new keyspace
     /// without its level.
     pub(crate) fn go_by(&self, names: &Arc<Names>) {
@@ -187,12 +206,7 @@ impl Edge {
 
     /// Asks the driver, and ends at the request's deadline even when the driver does not.
     async fn ask(&self, request: Request) -> Result<Reply, Failure> {
-        if self.is_joining() {
-            return Err(Failure::refused(
-                Reason::NotHere,
-                NotServing::Joining.to_string(),
-            ));
-        }
+        self.check_joined()?;
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

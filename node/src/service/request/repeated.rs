@@ -46,12 +46,8 @@ impl Edge {
     /// The call requires no permission: it reveals only the node's clock, which every error reports too.
     pub(crate) fn new_request_id(&self) -> Result<v1::RequestId, Failure> {
         self.takes_clients()?;
-        if self.is_witness(&self.names()) {
-            return Err(Failure::closed("a witness and does not serve clients"));
-        }
-        if self.is_joining() {
-            return Err(Failure::closed("still joining the cluster"));
-        }
+        self.check_not_witness(&self.names())?;
+        self.check_joined()?;
         Ok(v1::RequestId {
             session: rand::random::<u64>().max(1),
             seq: 1,

@@ -256,9 +256,7 @@ impl Edge {
         let _serving = Serving::begin(&self.requests.serving);
         let result = match self.takes_clients() {
             Err(closed) if !self.is_awaited(options) => Err(closed),
-            _ if self.is_witness(&names) => {
-                Err(Failure::closed("a witness and does not serve clients"))
-            }
+            _ if let Err(witness) = self.check_not_witness(&names) => Err(witness),
             _ => request.await,
         };
         let outcome = outcome(&result);
