@@ -58,6 +58,7 @@
 //!
 //! - `open.rs`: the directory's layout, and the checks at startup.
 //! - `identity.rs`: the file that ties the directory to one node.
+//! - `disk.rs`: the size and free space of the disk.
 //! - `maintenance.rs`: background compaction.
 //! - `scrub.rs`: background verification of all records.
 //! - `late.rs`: merging the writes of an evicted region back into the cluster.
@@ -94,6 +95,7 @@ mod certs;
 pub mod cipher;
 pub mod configuration;
 pub mod defaults;
+mod disk;
 pub mod driver;
 mod failure;
 mod feed;

@@ -7,6 +7,7 @@ use hansa_consistency::limits::HISTORY_BYTES;
 use super::problem::SettingsError;
 use super::source::Partial;
 use super::units::Size;
+use crate::disk::DiskSpace;
 use crate::store::Engine;
 
 /// With `auto`, the history may take the disk's size divided by this number.
@@ -29,10 +30,8 @@ pub(super) fn history_bytes(partial: &Partial, engine: Engine) -> Result<u64, Se
 /// The size of the file system that contains `dir`, or will contain it once it is created. `None` if no size is reported.
 fn disk_bytes(dir: &Path) -> Option<u64> {
     let dir = std::path::absolute(dir).ok()?;
-    let disk = dir
-        .ancestors()
-        .find_map(|it| rustix::fs::statvfs(it).ok())?;
-    Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|it| *it > 0)
+    let disk = dir.ancestors().find_map(|it| DiskSpace::of(it).ok())?;
+    disk.total_bytes
 }
 
 #[cfg(test)]

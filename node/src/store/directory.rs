@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{Engine, StoreError};
+use crate::disk::DiskSpace;
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// The version of the directory's layout, of the keys under which records stand, and of the use of the engine made by
@@ -97,8 +98,7 @@ impl Directory {
 
     /// Free bytes of the file system, for whoever runs this process.
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
-        let vfs = rustix::fs::statvfs(&self.dir)?;
-        Ok(vfs.f_bavail.saturating_mul(vfs.f_frsize))
+        Ok(DiskSpace::of(&self.dir)?.free_bytes)
     }
 }
 

@@ -175,6 +175,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             &[
                 "background",
                 "cipher",
+                "disk",
                 "format",
                 "limits",
                 "lock",

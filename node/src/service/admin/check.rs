@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::access::Who;
+use crate::disk::DiskSpace;
 use crate::health::{Answer, Health, LAG_WARNING, Membership};
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::service::Edge;
@@ -46,18 +47,16 @@ impl Edge {
     /// Returns this node's report.
     pub(crate) fn report(&self, asker: &Who) -> v1::NodeReport {
         let status = self.status_reply(asker);
-        let disk = rustix::fs::statvfs(self.default_levels().dir()).ok();
-        let disk = disk.filter(|it| it.f_blocks > 0);
+        let disk = DiskSpace::of(self.default_levels().dir()).ok();
+        let disk = disk.filter(|it| it.total_bytes.is_some());
         v1::NodeReport {
             node: status.node.clone(),
             region: status.region.clone(),
             status: Some(status),
             usage: Some(v1::NodeUsage {
                 store_bytes: self.metrics.store_bytes(),
-                disk_bytes: disk
-                    .as_ref()
-                    .map(|it| it.f_blocks.saturating_mul(it.f_frsize)),
-                disk_free_bytes: disk.map(|it| it.f_bavail.saturating_mul(it.f_frsize)),
+                disk_bytes: disk.as_ref().and_then(|it| it.total_bytes),
+                disk_free_bytes: disk.map(|it| it.free_bytes),
                 memory_bytes: memory::resident_bytes(),
                 memory_limit_bytes: memory::available_bytes(),
             }),

@@ -19,6 +19,8 @@ use hansa_consistency::port::Family;
 use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
 
+use crate::disk::DiskSpace;
+
 const MIB: u64 = 1 << 20;
 
 /// The smallest write buffer of the rows and of the logs, in bytes. Buffers of this size are not charged to the cache.
@@ -61,9 +63,8 @@ pub(super) struct Tuning {
 impl Tuning {
     /// For a database in the directory `db`.
     pub(super) fn of(db: &Path, cache_bytes: u64) -> Tuning {
-        let disk = rustix::fs::statvfs(db).ok();
-        let disk_bytes = disk.map(|it| it.f_blocks.saturating_mul(it.f_frsize));
-        Tuning::new(cache_bytes, disk_bytes.filter(|it| *it > 0))
+        let disk = DiskSpace::of(db).ok();
+        Tuning::new(cache_bytes, disk.and_then(|it| it.total_bytes))
     }
 
     pub(super) fn new(cache_bytes: u64, disk_bytes: Option<u64>) -> Tuning {
