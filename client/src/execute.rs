@@ -617,7 +617,17 @@ impl<'a> CallExecution<'a> {
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);
         let began = Instant::now();
         let call = stream.call(slot, body, &self.progress.unknown);
-        let outcome = endpoint.watch_write(class, call).await;
+        // A healthy node can take seconds for a clear, so its duration says nothing about other writes.
+        let is_timed = !matches!(self.plan.body, RequestBody::Clear(_));
+        let outcome = match is_timed {
+            true => endpoint.watch_write(class, call).await,
+            false => call.await,
+        };
+        let record_time = || {
+            if is_timed {
+                endpoint.record_write(class, began.elapsed());
+            }
+        };
         let clock = outcome.as_ref().map_or(0, wire::server_hlc);
         self.client.shared().saw_hlc(clock);
         match outcome {
@@ -641,7 +651,7 @@ impl<'a> CallExecution<'a> {
                     endpoint.retire(&stream);
                 }
                 if error.applied() == Applied::Maybe {
-                    endpoint.record_write(class, began.elapsed());
+                    record_time();
                     self.sent(index, &stream);
                     return Err((AttemptFailure::RejectedPermanently, error));
                 }
@@ -652,7 +662,7 @@ impl<'a> CallExecution<'a> {
                 Err((rejected(endpoint, &stream, error.reason()), error))
             }
             Ok(reply) => {
-                endpoint.record_write(class, began.elapsed());
+                record_time();
                 Ok(reply)
             }
         }

@@ -1,7 +1,9 @@
 use std::time::{Duration, SystemTime};
 
-use super::three;
-use crate::fake::Fault;
+use super::{builder, three};
+use crate::fake::{Cluster, Fault};
+use crate::stall::STALLED_AFTER;
+use crate::write_time::WriteClass;
 use crate::{Applied, Atomic, Client, ErrorKind};
 
 /// Adds `hundreds` times 100 elements to the set `ada`.
@@ -29,6 +31,18 @@ async fn clear_follows_page_tokens_and_keeps_other_keys() {
     let clears: Vec<_> = seen.iter().filter(|it| it.command == "clear").collect();
     assert_eq!(clears.len(), 4);
     assert!(clears.iter().all(|it| it.request_id.is_none()));
+}
+
+#[tokio::test]
+async fn clear_does_not_count_as_a_stalled_write() {
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    let client = builder(&cluster).build().await.unwrap();
+    cluster.nodes[0].fault(Fault::Silence);
+    let clear = client.clear("carts", "ada").deadline(STALLED_AFTER * 3 / 2);
+    clear.await.unwrap_err();
+    for class in [WriteClass::Local, WriteClass::Remote, WriteClass::Unknown] {
+        assert!(!client.endpoint(0).is_stalled(class));
+    }
 }
 
 #[tokio::test]
