@@ -46,13 +46,33 @@ struct Page {
 }
 
 impl Edge {
+    /// Serves a client's scan.
     pub(crate) async fn scan(
         &self,
         request: v1::ScanRequest,
         within: Option<Duration>,
     ) -> Result<v1::ScanReply, Failure> {
+        self.scan_page(request, true, within).await
+    }
+
+    /// Scans without decrypting, so that the page includes the rows of erased subjects.
+    pub(crate) async fn scan_stored(
+        &self,
+        request: v1::ScanRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::ScanReply, Failure> {
+        self.scan_page(request, false, within).await
+    }
+
+    async fn scan_page(
+        &self,
+        request: v1::ScanRequest,
+        decrypts: bool,
+        within: Option<Duration>,
+    ) -> Result<v1::ScanReply, Failure> {
         let target = self.target(&request.keyspace)?;
-        let query = Query::of_scan(target, &request)?;
+        let mut query = Query::of_scan(target, &request)?;
+        query.decrypts = decrypts;
         let options = self.scan_options(target, request.options.clone(), within)?;
         let mut size = page_rows(request.page_size)?;
         loop {
@@ -266,9 +286,9 @@ impl Edge {
                 rows.push(scanned(is_map, row)?);
             }
         }
-        // Erased rows must not be listed or counted, and must not use up the limit. Other scans are decrypted with their reply.
+        // Erased rows must not be listed or counted, and must not use up the limit.
         let is_encrypted = self.names().keys_of(target.id).is_some();
-        if query.has_range && is_encrypted {
+        if query.decrypts && is_encrypted {
             self.decrypt_rows(target.id, &mut rows, options.deadline)
                 .await?;
         }

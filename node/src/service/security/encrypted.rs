@@ -137,7 +137,7 @@ impl Edge {
         Ok(())
     }
 
-    /// Decrypts the values of the reply to a request.
+    /// Decrypts the values of the reply to a request. A scan has already decrypted its rows, before it applied its limit.
     pub(in crate::service) async fn decrypt_reply(
         &self,
         id: KeyspaceId,
@@ -167,10 +167,6 @@ impl Edge {
                         }),
                 )
                 .await?;
-            }
-            // A scan with a range has decrypted its rows before it applied its limit.
-            (_, Reply::Scan(page)) if !page.range_applied => {
-                self.decrypt_rows(id, &mut page.rows, deadline).await?;
             }
             (_, Reply::Changes(page)) => {
                 let changes = page.changes.iter_mut().collect();

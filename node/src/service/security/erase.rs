@@ -123,7 +123,7 @@ impl Edge {
             page_token: request.page_token.clone(),
             ..v1::ScanRequest::default()
         };
-        let page = self.scan(scan, within).await?;
+        let page = self.scan_stored(scan, within).await?;
         (reply.rows_deleted, reply.next_page_token) =
             (page.rows.len() as u32, page.next_page_token);
         // Not strong where it need not be: that would beat the first writes after the erasure, in regions that have not seen it.

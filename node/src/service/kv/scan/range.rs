@@ -73,6 +73,8 @@ pub(super) struct Query<'a> {
     pub(super) limit: u64,
     /// Whether the request has a `Range`.
     pub(super) has_range: bool,
+    /// Whether encrypted values are decrypted, which also removes the rows of erased subjects.
+    pub(super) decrypts: bool,
     /// The requested registers of a bundle. They share one stored row, so the extent cannot select them.
     sort_prefix: &'a [u8],
     sort_bounds: Bounds<'a>,
@@ -140,6 +142,7 @@ impl<'a> Query<'a> {
             select,
             limit: limit.unwrap_or(UNLIMITED),
             has_range: range.is_some(),
+            decrypts: true,
             sort_prefix: b"",
             sort_bounds: UNBOUNDED,
         })

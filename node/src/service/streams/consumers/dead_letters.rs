@@ -139,7 +139,7 @@ impl Edge {
         };
         loop {
             held.until(|_, it| it.has_room().then_some(())).await;
-            let page = self.scan(request.clone(), None).await?;
+            let page = self.scan_stored(request.clone(), None).await?;
             held.change(|window| {
                 window.read.trouble.clear();
                 for row in page.rows {
