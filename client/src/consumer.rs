@@ -324,13 +324,7 @@ impl Consumer {
 
     /// Sends the request from its own task, and returns the handles that are no longer valid.
     async fn send_ack(&self, node: String, request: v1::AckRequest) -> Result<Vec<Handle>, Error> {
-        let body = Body::Ack(v1::AckRequest {
-            keyspace: self.request.keyspace.clone(),
-            consumer: self.request.consumer.clone(),
-            ..request
-        });
-        let mut call = Call::new(&self.client, Idempotency::Read, body, wire::consumers::lost);
-        call.node = Some(node.clone());
+        let call = ack_call(&self.client, &self.request, Some(node.clone()), request);
         let handle = |text| Handle {
             text,
             node: node.clone(),
@@ -339,6 +333,23 @@ impl Consumer {
         let lost = tokio::spawn(call.into_future()).await.map_err(stopped)??;
         Ok(lost.into_iter().map(handle).collect())
     }
+}
+
+/// Builds the call that sends `request` for the consumer of `pull`, to `node` first. It returns the invalid handles.
+fn ack_call(
+    client: &Client,
+    pull: &v1::PullRequest,
+    node: Option<String>,
+    request: v1::AckRequest,
+) -> Call<Vec<String>> {
+    let body = Body::Ack(v1::AckRequest {
+        keyspace: pull.keyspace.clone(),
+        consumer: pull.consumer.clone(),
+        ..request
+    });
+    let mut call = Call::new(client, Idempotency::Read, body, wire::consumers::lost);
+    call.node = node;
+    call
 }
 
 impl Client {

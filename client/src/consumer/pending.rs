@@ -9,7 +9,7 @@ use hansa_proto::v1::pipe_request::Body;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::milliseconds;
+use super::{ack_call, milliseconds};
 use crate::call::{Call, Idempotency};
 use crate::changes::Changes;
 use crate::client::{Client, DEADLINE_MAX};
@@ -160,14 +160,7 @@ impl PullParameters {
 
     /// If the request fails, the node delivers the changes again after the acknowledgment timeout.
     async fn send(&self, node: Option<String>, request: v1::AckRequest) {
-        let body = Body::Ack(v1::AckRequest {
-            keyspace: self.request.keyspace.clone(),
-            consumer: self.request.consumer.clone(),
-            ..request
-        });
-        let mut call = Call::new(&self.client, Idempotency::Read, body, wire::consumers::lost);
-        call.node = node;
-        if let Err(error) = call.await {
+        if let Err(error) = ack_call(&self.client, &self.request, node, request).await {
             tracing::debug!(reason = error.reason(), "cannot release a pull's changes");
         }
     }
