@@ -22,12 +22,9 @@ pub(super) async fn run(work: &KvContext<'_>, args: KeyArgs) -> Result<Code, Fai
         () = interrupt.heard() => return Err(Failure::Interrupted(Applied::Maybe, "")),
     };
     work.output.explain(work.options.explain, &cleared.receipt);
-    let printed = if work.output.is_json() {
-        let shown = json!({"deleted": cleared.deleted, "receipt": receipt(&cleared.receipt)});
-        work.output.json(&shown)
-    } else {
-        work.output
-            .value(format!("{}\n", cleared.deleted).as_bytes())
-    };
+    let shown = json!({"deleted": cleared.deleted, "receipt": receipt(&cleared.receipt)});
+    let printed = work
+        .output
+        .either(&shown, &format!("{}\n", cleared.deleted));
     told(printed.map_err(Failure::afterwards), Code::Ok)
 }
