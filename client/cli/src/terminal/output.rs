@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::{Args, ValueEnum};
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, ContentArrangement, Table};
-use hansa_client::{Bytes, Error, Receipt, Value};
+use hansa_client::{Bytes, Error, Found, Receipt, Value};
 use serde_json::{Map, Value as Json, json};
 
 use super::exit::Failure;
@@ -280,18 +280,22 @@ fn failure_json(failure: &Failure) -> Json {
 
 /// The row that a failed compare-and-set reports, with the fields of `hansa kv get`.
 fn current_json(error: &Error) -> Option<Json> {
-    let row = error.current()?;
     let mut object = Map::new();
+    put_found(&mut object, error.current()?, error.current_fence());
+    Some(object.into())
+}
+
+/// Adds the fields that describe a row that was read.
+pub(crate) fn put_found(object: &mut Map<String, Json>, row: &Found, fence: Option<u64>) {
     object.insert("found".to_owned(), row.value.is_some().into());
     if let Some(value) = &row.value {
-        put_value(&mut object, value);
+        put_value(object, value);
     }
-    put_expiry(&mut object, row.expires_at);
+    put_expiry(object, row.expires_at);
     object.insert("etag".to_owned(), row.etag.to_string().into());
-    if let Some(fence) = error.current_fence() {
+    if let Some(fence) = fence {
         object.insert("fence".to_owned(), fence.into());
     }
-    Some(object.into())
 }
 
 /// The etag and the value that a failed condition reports. A long value is cut.

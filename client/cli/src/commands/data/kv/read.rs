@@ -8,7 +8,7 @@ use serde_json::{Map, json};
 use super::args::{ElementArgs, FieldKind, KeyArgs};
 use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, told};
-use crate::terminal::output::{put_bytes, put_expiry, put_value, receipt};
+use crate::terminal::output::{put_bytes, put_found, receipt};
 
 /// The bytes of a register, a counter's total, or siblings.
 pub(super) async fn get(
@@ -39,13 +39,7 @@ pub(super) async fn get(
         if let Some(field) = &args.field {
             put_bytes(&mut object, "field", &work.encoding.decode(field)?);
         }
-        object.insert("found".to_owned(), found.into());
-        if let Some(value) = &got.found.value {
-            put_value(&mut object, value);
-        }
-        put_expiry(&mut object, got.found.expires_at);
-        object.insert("etag".to_owned(), got.found.etag.to_string().into());
-        object.extend(fence.map(|fence| ("fence".to_owned(), fence.into())));
+        put_found(&mut object, &got.found, fence);
         object.insert("receipt".to_owned(), receipt(&got.receipt));
         work.output.json(&object.into())
     } else {
