@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-pub use hansa_consistency::limits::COPY_BYTES_PER_SECOND;
+pub use hansa_consistency::limits::{
+    COPY_BYTES_PER_SECOND, ELEMENT_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
+};
 
 // --- clients
 

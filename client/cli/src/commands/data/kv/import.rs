@@ -34,6 +34,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use hansa_client::{Applied, Call, Error, TTL_MIN, Written};
+use hansa_node::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde_json::json;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::sync::oneshot;
@@ -54,15 +55,6 @@ use crate::terminal::progress::ProgressBar;
 /// Changes after which a stored session moves its reserve of request numbers on; well below the
 /// reserve.
 const RESERVE_EVERY: u64 = 1 << 18;
-
-/// The cluster's limit for a partition key and a sort key combined, in bytes.
-const KEY_BYTES_MAX: usize = 4096;
-
-/// The cluster's limit for a set element, in bytes.
-const ELEMENT_BYTES_MAX: usize = 4096;
-
-/// The cluster's limit for a value, in bytes.
-const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// Changes that are read ahead.
 const AHEAD: usize = 64;
