@@ -79,7 +79,8 @@ pub(super) async fn back(reach: &ConnectionOptions, output: Output) -> Result<Co
     change(reach, &request, None, output).await
 }
 
-async fn change(
+/// Sends a change. With `waiting`, also waits that long for all nodes to adopt the target topology.
+pub(super) async fn change(
     reach: &ConnectionOptions,
     request: &ApplyTopologyRequest,
     waiting: Option<(Duration, &TargetTopology<'_>)>,

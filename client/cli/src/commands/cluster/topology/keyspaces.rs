@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use hansa_client::admin::ApplyTopologyRequest;
 use hansa_node::settings::{Span, is_name};
 
-use super::args::{ApplyTopologyArgs, TargetTopologyArgs};
-use super::{NodeTopology, RunningTopology, apply};
+use super::{NodeTopology, RunningTopology, TargetTopology, apply};
 use crate::commands::local::config::wrong;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure};
@@ -213,19 +213,18 @@ async fn commit(
         let running = RunningTopology::ask(reach).await?;
         let (_, current) = running.newest()?;
         let KeyspaceChange { set, purge, note } = plan(current)?;
-        let args = ApplyTopologyArgs {
-            wanted: TargetTopologyArgs {
-                file: None,
-                set,
-                leave: Vec::new(),
-            },
-            if_epoch: Some(current.described.topology.epoch),
-            accept_loss: Vec::new(),
-            purge,
-            max_rate: None,
-            wait: (!waiting.no_wait).then_some(waiting.wait),
+        let wanted = TargetTopology {
+            file: None,
+            set: &set,
+            leave: &[],
         };
-        match apply::run(reach, &args, output).await {
+        let request = ApplyTopologyRequest {
+            if_epoch: current.described.topology.epoch,
+            purge,
+            ..wanted.request()
+        };
+        let wait = (!waiting.no_wait).then_some((waiting.wait, &wanted));
+        match apply::change(reach, &request, wait, output).await {
             Err(Failure::Call(error, _))
                 if error.reason() == "CONDITION_FAILED" && attempts < ATTEMPTS_MAX =>
             {
