@@ -31,13 +31,24 @@ pub(crate) struct Follower<'a> {
 
 impl Source {
     pub(crate) fn follow(&self, client: &Client, start: Start) -> Follower<'_> {
-        let changes = client
-            .changes(&self.keyspace)
-            .key_prefix(self.key_prefix.clone());
         Follower {
             source: self,
-            changes: changes.stable().from(start),
+            changes: self.changes(client).stable().from(start),
         }
+    }
+
+    /// Lists the existing rows without their values, at level `eventual`, and then follows their changes.
+    pub(crate) fn follow_keys(&self, client: &Client) -> Follower<'_> {
+        Follower {
+            source: self,
+            changes: self.changes(client).keys_only().from(Start::Rows),
+        }
+    }
+
+    fn changes(&self, client: &Client) -> Changes {
+        client
+            .changes(&self.keyspace)
+            .key_prefix(self.key_prefix.clone())
     }
 }
 

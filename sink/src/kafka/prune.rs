@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::{MutexGuard, PoisonError};
 
 use anyhow::{Context as _, bail};
-use hansa_client::{Change, Changes, Start};
+use hansa_client::Change;
 use rdkafka::Message as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Headers as _};
@@ -228,32 +228,16 @@ impl Kafka {
         &self,
         mut visit: impl FnMut(&Change) -> bool + Send,
     ) -> anyhow::Result<bool> {
-        let health = &self.source.health;
-        let mut rows = self
-            .client
-            .changes(&self.source.keyspace)
-            .key_prefix(self.source.key_prefix.clone())
-            .keys_only()
-            .from(Start::Rows);
+        let mut rows = self.source.follow_keys(&self.client);
         loop {
-            let page = rows.next().await;
-            match page.context("the scan of the existing rows ended unexpectedly")? {
-                Ok(page) => {
-                    health.reached(Dependency::Cluster);
-                    for change in &page.changes {
-                        if !event::is_gone(change) && !visit(change) {
-                            return Ok(false);
-                        }
-                    }
-                    if !page.more {
-                        return Ok(true);
-                    }
+            let page = rows.next().await.context("cannot scan the existing rows")?;
+            for change in &page.changes {
+                if !event::is_gone(change) && !visit(change) {
+                    return Ok(false);
                 }
-                Err(error) if Changes::goes_on_after(&error) => {
-                    let why = format!("retrying after an error: {error}");
-                    health.waiting(Dependency::Cluster, &why);
-                }
-                Err(error) => return Err(error).context("cannot scan the existing rows"),
+            }
+            if !page.more {
+                return Ok(true);
             }
         }
     }
