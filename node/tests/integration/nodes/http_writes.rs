@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use crate::nodes::membership::until;
 use crate::nodes::support::{Cluster, KEYSPACE, PATIENCE};
 
 fn start(nodes: usize) -> Cluster {
@@ -165,9 +166,15 @@ async fn fences_rise_and_failed_conditions_report_the_current_value() {
     assert_eq!(failed["current"], rows[0]);
     let next = json!({"expect_etag": failed["current"]["etag"], "value": "b", "ttl_ms": 1000});
     let leased = strong(node, cas, next, 200).await;
-    while strong(node, "get", json!({}), 200).await["found"] == true {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until(async || {
+        let row = strong(node, "get", json!({}), 200).await;
+        if row["found"] == true {
+            Err(row)
+        } else {
+            Ok(())
+        }
+    })
+    .await;
     let after_expiry = strong(node, cas, json!({"expect_absent": true, "value": "c"}), 200).await;
     let deleted = strong(node, "delete", json!({}), 200).await;
     assert_eq!(
