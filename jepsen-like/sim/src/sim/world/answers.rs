@@ -38,12 +38,10 @@ impl World {
         let nodes: Vec<_> = self.nodes.keys().copied().collect();
         let now_ns = self.now_ns();
         for (row, node) in rows.into_iter().zip(nodes.into_iter().cycle()) {
-            self.next_op += 1;
-            let number = self.next_op;
             let put = Command::Put(row.clone(), Bytes::from_static(b"again"));
             let request = Request::new(put, Level::Strong, Duration::ZERO);
+            let number = self.send_request(node, request);
             self.fences.final_writes.insert(number, (row, now_ns));
-            self.after(CLIENT_US, Todo::Ask(node, number, Box::new(request)));
         }
         let deadline_us = self.now_us + PATIENCE_US;
         while self.now_us < deadline_us && !self.fences.final_writes.is_empty() {
