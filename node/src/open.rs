@@ -19,6 +19,7 @@
 //! DATA/fetched-topology.toml  the first topology of a node that joined by URL (configuration.rs)
 //! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
 //! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
+//! DATA/expiring               the keyspaces whose time to live cannot be removed (open/expiring.rs)
 //! DATA/access                 the access rules (access.rs)
 //! DATA/audit/                 the audit log (audit.rs)
 //! DATA/keys                   the wrapped data keys of an encrypted store (store/keyring.rs)
@@ -47,6 +48,7 @@
 //! after an eviction, and `open/key_provider.rs` for the wait for the key provider.
 
 pub(crate) mod check;
+mod expiring;
 mod key_provider;
 pub(crate) mod renewal;
 
@@ -240,6 +242,7 @@ pub(crate) fn open_with(
         is_verified,
     } = as_found(plan, keys.as_ref(), verification, &mut identity, stop)?;
     take_keyspaces(plan, &replica, &mut identity)?;
+    expiring::check_and_record(plan)?;
     Ok(Node {
         replica,
         config: plan.config(),

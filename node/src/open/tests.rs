@@ -26,6 +26,10 @@ fn open(plan: Plan<'_>) -> Result<Node, OpenError> {
 }
 
 fn names() -> Names {
+    names_with("register", None)
+}
+
+fn names_with(value_type: &str, ttl: Option<&str>) -> Names {
     let node = |name: &str, port: u16| NodeSettings {
         name: name.to_owned(),
         peer_address: format!("127.0.0.1:{port}"),
@@ -40,13 +44,13 @@ fn names() -> Names {
         }],
         keyspaces: vec![KeyspaceSettings {
             name: "things".to_owned(),
-            value_type: "register".to_owned(),
+            value_type: value_type.to_owned(),
             regions: vec!["here".to_owned()],
             replicas: 1,
             shards: 1,
             default_level: "eventual".to_owned(),
             mixing: "strong_wins".to_owned(),
-            ttl: None,
+            ttl: ttl.map(str::to_owned),
         }],
     })
     .unwrap()
@@ -537,5 +541,24 @@ mod mutants {
         assert_ne!(one, other);
         let [one, other] = breaking(DiskMutant::StartCounted, starts);
         assert_eq!(one, other);
+    }
+}
+
+#[test]
+fn topology_file_cannot_remove_the_ttl_of_a_counter() {
+    for (value_type, is_rejected) in [("counter", true), ("register", false)] {
+        let mut fixture = Fixture::new();
+        let mut start = |ttl| {
+            fixture.names = names_with(value_type, ttl);
+            fixture.open().map(drop)
+        };
+        start(None).unwrap();
+        start(Some("1h")).unwrap();
+        let is_changed = matches!(
+            start(None),
+            Err(OpenError::Identity(IdentityError::TopologyChanged { .. }))
+        );
+        assert_eq!(is_changed, is_rejected, "{value_type}");
+        start(Some("3650d")).unwrap();
     }
 }

@@ -56,17 +56,19 @@ impl TopologySpec {
     /// [`SettingsError`] when either has problems.
     pub fn procedure_to(&self, next: &TopologySpec) -> Result<Procedure, SettingsError> {
         let (old, new) = (self.names()?, next.names()?);
-        Ok(
-            if old.cluster_id() != new.cluster_id() || !new.layout().starts_with(old.layout()) {
-                Procedure::NewCluster
-            } else if old.digest() != new.digest() {
-                Procedure::Restart
-            } else if old.nodes() != new.nodes() {
-                Procedure::RollingRestart
-            } else {
-                Procedure::Nothing
-            },
-        )
+        let fits_data = new.layout().starts_with(old.layout())
+            && new
+                .expiring_keyspaces()
+                .is_superset(&old.expiring_keyspaces());
+        Ok(if old.cluster_id() != new.cluster_id() || !fits_data {
+            Procedure::NewCluster
+        } else if old.digest() != new.digest() {
+            Procedure::Restart
+        } else if old.nodes() != new.nodes() {
+            Procedure::RollingRestart
+        } else {
+            Procedure::Nothing
+        })
     }
 
     fn head(&self) -> Fields {
@@ -272,6 +274,14 @@ mod tests {
         ("ttl =", r#"regions = ["eu", { name = "us", read_only = true }], ttl ="#, NewCluster, "+ keyspaces.carts.read_only: us"),
         (r#""c""#, r#""d""#, NewCluster, "~ cluster_id: c -> d"),
     ];
+
+    #[test]
+    fn stored_data_does_not_fit_a_file_without_the_ttl_of_a_set() {
+        let [without, with] = [NEW, r#"{ name = "n", type = "set", ttl = "1h" },"#]
+            .map(|it| TopologySpec::from_text("t".as_ref(), &FILE.replace("#last", it)).unwrap());
+        assert_eq!(without.procedure_to(&with).unwrap(), Restart);
+        assert_eq!(with.procedure_to(&without).unwrap(), NewCluster);
+    }
 
     #[test]
     fn every_difference_is_told_with_what_it_takes() {

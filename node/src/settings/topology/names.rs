@@ -359,6 +359,15 @@ impl Names {
         all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
     }
 
+    /// The names of the counter, set and map keyspaces that have a time to live, which cannot be removed.
+    pub(crate) fn expiring_keyspaces(&self) -> BTreeSet<&str> {
+        let expires = |it: &Keyspace| it.value_type != ValueType::Register && it.ttl.is_some();
+        self.named_keyspaces()
+            .filter(|(id, _)| self.topology().keyspace(*id).is_some_and(expires))
+            .map(|(_, it)| it.name.as_str())
+            .collect()
+    }
+
     /// A region's number.
     pub fn region(&self, name: &str) -> Option<RegionId> {
         let at = self.regions.iter().position(|region| region == name)?;
