@@ -43,6 +43,8 @@ clean_up() {
         kill -KILL "$node" 2>/dev/null || true
         wait "$node" 2>/dev/null || true
     fi
+    # These libraries lack uncommitted changes, although they are newer than the files in the checkout.
+    [[ ! -e $work/installing ]] || forget 'hansa[a-z-]*' -newer "$work/installing"
     ((code == 0)) || tail -n 20 "$work"/*.out
     rm -rf --one-file-system "$work"
     exit "$code"
@@ -136,8 +138,29 @@ outside() {
         CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_INCREMENTAL=false CARGO_PROFILE_DEV_LTO=off cargo "$@" >"$work/cargo.out" 2>&1)
 }
 
+# forget PACKAGE TEST...: makes Cargo rebuild those builds of a package whose time stamp passes the tests of find.
+forget() {
+    [[ -d $target/debug/.fingerprint ]] || return 0
+    find "$target/debug/.fingerprint" -regextype posix-extended -regex ".*/$1-[0-9a-f]{16}/invoked.timestamp" "${@:2}" -printf '%h\0' |
+        xargs -0 -r rm -rf
+}
+
+# `cargo install --git` shares its libraries with the checkout, but assumes that sources from Git never change. So remove the
+# libraries that are older than their sources.
+forget_stale_libraries() {
+    local manifest folder newest
+    while read -r manifest; do
+        folder=$checkout/${manifest%Cargo.toml}
+        [[ -f ${folder}src/lib.rs || -f ${folder}src/main.rs ]] || continue
+        newest=$(find "${folder}src" -type f -printf '%T@ %p\n' | sort -n | sed -n '$s/^[^ ]* //p')
+        forget "$(awk -F '"' '/^name = / { print $2; exit }' "$checkout/$manifest")" ! -newer "$newest"
+    done < <(git -C "$checkout" ls-files '*Cargo.toml')
+}
+
 install_binary() {
     step="cargo install"
+    forget_stale_libraries
+    touch "$work/installing"
     outside install --git "file://$checkout" hansa --locked --debug --root "$work/installed" || fail "it gives no binary"
     [[ $("$work/installed/bin/hansa" --version) = "$("$binary" --version)" ]] || fail "it gives another version"
     say "$step --git: ok"
