@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
+use hansa_jepsen_check::history::Record;
 
 /// What clients were told about one register.
 #[derive(Debug, Default)]
@@ -31,10 +32,26 @@ pub(super) struct Fences {
     registers: BTreeMap<Row, Register>,
     /// The final writes that have no reply yet: their rows and start times, by operation number.
     pub(super) final_writes: BTreeMap<u64, (Row, u64)>,
+    /// The start of the first attempt of each request that may be retried, by request ID.
+    first_attempts: BTreeMap<String, u64>,
     pub(super) violations: Vec<String>,
 }
 
 impl Fences {
+    /// Records an attempt that may be retried under its request ID.
+    pub(super) fn note_unknown_outcome(&mut self, attempt: &Record) {
+        if let Some(id) = attempt.request_id.clone() {
+            self.first_attempts.entry(id).or_insert(attempt.invoke_ns);
+        }
+    }
+
+    /// When an operation began. A retry returns the outcome of an earlier attempt with the same request ID.
+    pub(super) fn first_attempt_ns(&self, attempt: &Record) -> u64 {
+        let id = attempt.request_id.as_ref();
+        let first = id.and_then(|it| self.first_attempts.get(it));
+        first.copied().unwrap_or(attempt.invoke_ns)
+    }
+
     /// The rows for which a fencing number was returned.
     pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
         self.registers.keys()

@@ -811,6 +811,7 @@ impl World {
         self.generator.seen(&record);
         if record.status == Status::Info && record.request_id.is_some() {
             self.processes[index].retry = Some(record.clone());
+            self.fences.note_unknown_outcome(&record);
         }
         self.history.records.push(record);
         let think = self

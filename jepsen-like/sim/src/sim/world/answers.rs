@@ -10,7 +10,6 @@ use hansa_consistency::record::Record as Stored;
 use hansa_consistency::register::fence::is_current;
 use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_jepsen_check::history::Record;
 
 use super::{CLIENT_US, PATIENCE_US, Todo, World};
 use crate::sim::client::{self, Asked, Open};
@@ -114,7 +113,7 @@ impl World {
         else {
             return;
         };
-        let (began_ns, now_ns) = (self.first_attempt_ns(&open.record), self.now_ns());
+        let (began_ns, now_ns) = (self.fences.first_attempt_ns(&open.record), self.now_ns());
         match result.as_ref().map(|reply| &reply.answer) {
             Ok(Answer::Written { etag, .. }) => {
                 self.fences.replied(row, etag, true, began_ns, now_ns)
@@ -138,16 +137,6 @@ impl World {
             }
             _ => {}
         }
-    }
-
-    /// When an operation began. A retry returns the outcome of an earlier attempt with the same request ID.
-    fn first_attempt_ns(&self, record: &Record) -> u64 {
-        let mut attempts = self.history.records.iter();
-        let first = record
-            .request_id
-            .as_ref()
-            .and_then(|id| attempts.find(|it| it.request_id.as_ref() == Some(id)));
-        first.unwrap_or(record).invoke_ns
     }
 
     /// Watches who decided a strong operation, and the version that a weak read of one register showed.
