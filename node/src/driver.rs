@@ -175,7 +175,7 @@ pub struct ReadStats {
 pub struct GroupStats {
     /// Steps that left something in it.
     pub events: usize,
-    /// Changes of the store in it.
+    /// Records that it changed. Several writes to one record count once.
     pub writes: usize,
     /// Bytes of keys and values in them.
     pub bytes: usize,

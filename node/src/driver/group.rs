@@ -1,5 +1,7 @@
 //! A group: the writes of one atomic batch, and the replies and messages that wait until the batch is durable.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::layout;
@@ -43,7 +45,10 @@ pub(super) struct Group {
     pub(super) number: u64,
     /// Which life of the replica stepped it; see [`Failure`].
     pub(super) life: u64,
-    pub(super) writes: Vec<Write>,
+    /// The number of writes that its steps made. The writes themselves are among the driver's pending writes.
+    writes: usize,
+    /// The last of those writes to each key, from the handover until the store has applied them.
+    pub(super) batch: Option<Arc<Vec<Write>>>,
     /// The store sequence after its writes, if it has any.
     pub(super) sequence: Option<u64>,
     pub(super) says: Vec<Output>,
@@ -51,8 +56,8 @@ pub(super) struct Group {
     pub(super) votes: bool,
     /// Steps that left something in it.
     pub(super) events: usize,
-    /// Bytes of keys and values written.
-    pub(super) bytes: usize,
+    /// Bytes of the keys and values that its steps wrote.
+    bytes: usize,
     /// Why it is not to be carried out, when an earlier one failed.
     pub(super) failed: Option<Failure>,
 }
@@ -62,7 +67,8 @@ impl Group {
         Group {
             number,
             life,
-            writes: Vec::new(),
+            writes: 0,
+            batch: None,
             sequence: None,
             says: Vec::new(),
             votes: false,
@@ -72,9 +78,17 @@ impl Group {
         }
     }
 
+    /// The empty group that follows this one, with room for as many outputs.
+    pub(super) fn successor(&self) -> Group {
+        Group {
+            says: Vec::with_capacity(self.says.len()),
+            ..Group::new(self.number + 1, self.life)
+        }
+    }
+
     /// How many writes and things to say are in it.
     pub(super) fn held(&self) -> usize {
-        self.writes.len() + self.says.len()
+        self.writes + self.says.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -87,14 +101,11 @@ impl Group {
         !self.is_empty() && (self.events >= GROUP_EVENTS_MAX || self.bytes >= GROUP_BYTES_MAX)
     }
 
-    pub(super) fn write(&mut self, writes: Vec<Write>) {
+    /// Counts writes against the limits of the group.
+    pub(super) fn count(&mut self, writes: &[Write]) {
         let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, |v| v.len());
         self.bytes += writes.iter().map(bytes).sum::<usize>();
-        if self.writes.is_empty() {
-            self.writes = writes;
-        } else {
-            self.writes.extend(writes);
-        }
+        self.writes += writes.len();
     }
 
     pub(super) fn send(&mut self, to: NodeId, envelope: Envelope) {
@@ -157,11 +168,11 @@ mod tests {
             !group.is_full(),
             "reads that left at once leave nothing to hand on"
         );
-        group.write(vec![write(1)]);
+        group.count(&[write(1)]);
         assert!(group.is_full());
         group.events = 1;
         assert!(!group.is_full());
-        group.write(vec![write(GROUP_BYTES_MAX)]);
+        group.count(&[write(GROUP_BYTES_MAX)]);
         assert!(group.is_full());
     }
 }

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::port::Family;
+use hansa_consistency::port::{Family, Write};
 use hansa_consistency::request::{Reason, Refusal};
 
 use super::failure::{DiskTrouble, Failure};
@@ -151,8 +151,10 @@ fn commit(around: &PipelineShared, groups: &Receiver<Group>, next: &SyncSender<C
             return;
         }
         group.failed = progress.failure_of(group.life);
-        if group.failed.is_none() && !group.writes.is_empty() {
-            group.failed = match make_durable(around, &mut group) {
+        if let Some(batch) = group.batch.take()
+            && group.failed.is_none()
+        {
+            group.failed = match make_durable(around, &mut group, &batch) {
                 Ok(()) => None,
                 Err(error) => Some(progress.fail(failure(&group, &error), &around.mailbox)),
             };
@@ -175,9 +177,13 @@ fn snapshot(around: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
     around.store.snapshot().map(Arc::from).map_err(failed)
 }
 
-fn make_durable(around: &PipelineShared, group: &mut Group) -> Result<(), StoreError> {
+fn make_durable(
+    around: &PipelineShared,
+    group: &mut Group,
+    batch: &[Write],
+) -> Result<(), StoreError> {
     let begun = Instant::now();
-    around.store.apply(&group.writes)?;
+    around.store.apply(batch)?;
     if around.rules.broken(DiskMutant::TipBeforeSync) {
         for say in group.says.extract_if(.., |it| matches!(it, Output::Tip(_))) {
             if let Output::Tip(due) = say {
@@ -191,10 +197,11 @@ fn make_durable(around: &PipelineShared, group: &mut Group) -> Result<(), StoreE
     if !skipped {
         around.store.sync()?;
     }
+    let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, |it| it.len());
     around.observer.group(&GroupStats {
         events: group.events,
-        writes: group.writes.len(),
-        bytes: group.bytes,
+        writes: batch.len(),
+        bytes: batch.iter().map(bytes).sum(),
         took: begun.elapsed(),
     });
     Ok(())

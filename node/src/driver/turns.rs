@@ -406,10 +406,7 @@ impl Turns {
         let held = self.open.held();
         for effect in effects.drain(..) {
             match effect {
-                Effect::Persist(writes) => {
-                    self.pending.push(self.open.number, &writes);
-                    self.open.write(writes);
-                }
+                Effect::Persist(writes) => self.write(writes),
                 Effect::StoreSequence { sequence, counted } => {
                     self.open.sequence = Some(sequence);
                     self.open.votes |= counted;
@@ -438,6 +435,12 @@ impl Turns {
         }
         self.effects = effects;
         self.open.events += usize::from(self.open.held() > held);
+    }
+
+    /// Adds writes to the open group.
+    fn write(&mut self, writes: Vec<Write>) {
+        self.open.count(&writes);
+        self.pending.add(self.open.number, writes);
     }
 
     fn send(&mut self, free: bool, to: NodeId, envelope: Envelope) {
@@ -506,8 +509,7 @@ impl Turns {
         if self.open.is_empty() {
             return;
         }
-        let next = Group::new(self.open.number + 1, self.open.life);
-        let group = std::mem::replace(&mut self.open, next);
+        let group = self.close_group();
         if let Err(group) = self.pipeline.hand_over(group) {
             tracing::error!("the commit thread exited unexpectedly; shutting down the node");
             let failure = Failure {
@@ -519,6 +521,13 @@ impl Turns {
             group.fail(&failure, u64::MAX);
             self.stopping = true;
         }
+    }
+
+    /// Completes the open group for the pipeline, and opens the next one.
+    fn close_group(&mut self) -> Group {
+        self.open.batch = self.pending.share(self.open.number);
+        let next = self.open.successor();
+        std::mem::replace(&mut self.open, next)
     }
 
     /// Lets the group that is about to be handed on say how far its steps have resolved what somebody listens to.
@@ -588,7 +597,8 @@ impl Turns {
                 };
                 open.answer(Err(stopping(applied)));
             }
-            if !self.open.is_empty() && self.pipeline.hand_over(self.open).is_err() {
+            let last = self.close_group();
+            if !last.is_empty() && self.pipeline.hand_over(last).is_err() {
                 tracing::error!(
                     "the commit thread exited before the last batch could be written during shutdown"
                 );

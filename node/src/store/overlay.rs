@@ -4,79 +4,19 @@
 //! write, durable or not, but a reply that depends on a pending write must wait for its sync. The overlay therefore
 //! reports the newest pending group that a read touched. See [`crate::driver`] for an example.
 
+mod pending;
+
 use std::cell::{Cell, RefCell};
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
 use std::iter::Peekable;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
-use hansa_consistency::port::{Damaged, Family, Reader, Write};
+use hansa_consistency::port::{Damaged, Family, Reader};
 
+pub use self::pending::Pending;
+use self::pending::PendingWrite;
 use super::{StoreError, View};
-
-/// The newest pending write to a key, and its group. Older ones count no more: none is read before this is durable.
-type PendingWrite = (u64, Option<Bytes>);
-type Rows = BTreeMap<Bytes, PendingWrite>;
-
-/// The batches handed to the store but not yet durable, by group, oldest first.
-///
-/// Memory is in proportion to what is pending. Pushing and retiring cost a map operation per write.
-#[derive(Debug, Default)]
-pub struct Pending {
-    rows: [Rows; Family::ALL.len()],
-    groups: VecDeque<(u64, Vec<(Family, Bytes)>)>,
-}
-
-impl Pending {
-    /// Lays `batch` over everything before it. A group may be pushed in parts: the group being stepped is
-    /// pushed write by write. Group numbers must not go down; one lower than the last counts as the last.
-    pub fn push(&mut self, group: u64, batch: &[Write]) {
-        let group = self.groups.back().map_or(group, |last| group.max(last.0));
-        if self.groups.back().is_none_or(|last| last.0 < group) {
-            self.groups.push_back((group, Vec::new()));
-        }
-        for write in batch {
-            let rows = &mut self.rows[write.family as usize];
-            let newest = (group, write.value.clone());
-            let before = rows.insert(write.key.clone(), newest);
-            if before.is_none_or(|before| before.0 < group)
-                && let Some((_, keys)) = self.groups.back_mut()
-            {
-                keys.push((write.family, write.key.clone()));
-            }
-        }
-    }
-
-    /// Forgets all groups up to and including `group`, and hands on what they wrote last to each key. Only after the
-    /// store applied and synced them: from now on the store itself is asked.
-    pub fn retire(&mut self, group: u64, mut stored: impl FnMut(Family, &[u8], Option<Bytes>)) {
-        while self.groups.front().is_some_and(|first| first.0 <= group) {
-            let keys = self.groups.pop_front().map(|(_, keys)| keys);
-            for (family, key) in keys.into_iter().flatten() {
-                let rows = &mut self.rows[family as usize];
-                if let Entry::Occupied(newest) = rows.entry(key)
-                    && newest.get().0 <= group
-                {
-                    let (key, (_, value)) = newest.remove_entry();
-                    stored(family, &key, value);
-                }
-            }
-        }
-    }
-
-    /// Whether a write to this key is not yet durable.
-    pub fn holds(&self, family: Family, key: &[u8]) -> bool {
-        self.rows[family as usize].contains_key(key)
-    }
-
-    /// The newest pending write to a key, if there is one. `Some(None)` is a delete.
-    pub(crate) fn value(&self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
-        let newest = self.rows[family as usize].get(key);
-        newest.map(|(_, value)| value.clone())
-    }
-}
 
 /// A [`Reader`] of one step: `store` under `pending`.
 ///
@@ -112,9 +52,9 @@ impl<'a> Overlay<'a> {
     }
 
     /// The pending write to a key that counts, noted as touched.
-    fn newest<'v>(&self, (group, value): &'v PendingWrite) -> Option<&'v Bytes> {
-        self.touched.set(self.touched.get().max(Some(*group)));
-        value.as_ref()
+    fn newest<'v>(&self, (group, write): PendingWrite<'v>) -> Option<&'v Bytes> {
+        self.touched.set(self.touched.get().max(Some(group)));
+        write.value.as_ref()
     }
 
     fn damaged(&self, family: Family, key: &[u8], error: StoreError) -> Damaged {
@@ -134,16 +74,16 @@ impl Overlay<'_> {
     /// Visits the pending rows in `rest` that a scan reaches before `end`, or all of them if `end` is `None`.
     fn visit_before<'r>(
         &self,
-        rest: &mut Peekable<impl Iterator<Item = (&'r Bytes, &'r PendingWrite)>>,
+        rest: &mut Peekable<impl Iterator<Item = PendingWrite<'r>>>,
         order: Order,
         end: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        while let Some((key, newest)) =
-            rest.next_if(|(key, _)| end.is_none_or(|end| order.precedes(key, end)))
+        while let Some(newest) =
+            rest.next_if(|(_, write)| end.is_none_or(|end| order.precedes(&write.key, end)))
         {
             if let Some(value) = self.newest(newest) {
-                visit(key, value.clone())?;
+                visit(&newest.1.key, value.clone())?;
             }
         }
         ControlFlow::Continue(())
@@ -152,7 +92,7 @@ impl Overlay<'_> {
 
 impl Reader for Overlay<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
-        if let Some(newest) = self.pending.rows[family as usize].get(key) {
+        if let Some(newest) = self.pending.find(family, key) {
             return Ok(self.newest(newest).cloned());
         }
         let value = self.store.get(family, key);
@@ -180,12 +120,8 @@ impl Reader for Overlay<'_> {
         if to.is_some_and(|to| to <= from) {
             return Ok(());
         }
-        let range = (
-            Bound::Included(from),
-            to.map_or(Bound::Unbounded, Bound::Excluded),
-        );
-        let rows = &self.pending.rows[family as usize];
-        let mut rest = order.arrange(rows.range::<[u8], _>(range)).peekable();
+        let pending = self.pending.find_range(family, from, to);
+        let mut rest = order.arrange(pending.into_iter()).peekable();
         let mut flow = ControlFlow::Continue(());
         let mut outcome = Ok(());
         let scanned = self
@@ -194,8 +130,8 @@ impl Reader for Overlay<'_> {
                 flow = self.visit_before(&mut rest, order, Some(key), visit);
                 flow?;
                 // A pending write hides what is stored, even a damaged record.
-                flow = match (rest.next_if(|(pending, _)| **pending == *key), stored) {
-                    (Some((_, newest)), _) => match self.newest(newest) {
+                flow = match (rest.next_if(|(_, write)| write.key[..] == *key), stored) {
+                    (Some(newest), _) => match self.newest(newest) {
                         Some(value) => visit(key, value.clone()),
                         None => ControlFlow::Continue(()),
                     },

@@ -1,5 +1,7 @@
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use hansa_consistency::port::Write;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -71,8 +73,34 @@ fn a_pending_write_hides_what_is_stored_until_its_group_is_retired() {
     pending.retire(2, |_, _, _| ());
     let overlay = Overlay::new(&*store, &pending);
     assert_eq!(get(&overlay, "a").unwrap(), "old");
-    assert!(pending.groups.is_empty());
-    assert!(pending.rows.iter().all(BTreeMap::is_empty));
+    assert!(!pending.holds(Family::Data, b"a"));
+}
+
+#[test]
+fn the_batch_of_a_group_has_the_last_write_to_each_key() {
+    let in_slot = Write {
+        family: Family::Slot,
+        ..write("a", Some("slot"))
+    };
+    let mut pending = Pending::default();
+    pending.add(1, vec![write("a", Some("one")), write("b", Some("one"))]);
+    pending.add(1, vec![write("a", Some("two")), in_slot.clone()]);
+    pending.add(1, vec![write("b", None)]);
+    let expected = vec![write("a", Some("two")), write("b", None), in_slot];
+    assert_eq!(*pending.share(1).unwrap(), expected);
+    assert!(pending.share(2).is_none());
+}
+
+#[test]
+fn a_value_passes_through_the_pending_writes_without_a_clone() {
+    let mut pending = Pending::default();
+    pending.add(1, vec![write("a", Some("one"))]);
+    let batch = pending.share(1).unwrap();
+    assert!(batch[0].key.is_unique() && batch[0].value.as_ref().unwrap().is_unique());
+    drop(batch);
+    let mut retired = Vec::new();
+    pending.retire(1, |_, _, value| retired.push(value.unwrap().is_unique()));
+    assert_eq!(retired, [true]);
 }
 
 #[test]
@@ -158,9 +186,10 @@ fn the_overlay_reads_as_if_everything_were_stored() {
                     None => model.remove(&write.key),
                 };
             }
-            // In two parts, as the driver does.
+            // In two parts with a scan between them, as the driver does.
             let (first, second) = batch.split_at(batch.len() / 2);
             pending.push(group, first);
+            pairs(&Overlay::new(&*store, &pending), "", None);
             pending.push(group, second);
             waiting.push_back((group, batch));
             while waiting.len() > rng.random_range(0..4) {
