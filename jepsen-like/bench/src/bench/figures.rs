@@ -150,7 +150,7 @@ pub struct Row {
     pub level: &'static str,
     /// Where it was asked; `all` for all regions together.
     pub region: String,
-    /// The round trip to the nearest other region for level strong, else 0; `all` has none.
+    /// The round trip to a majority of the regions at level strong, and 0 at other levels. `None` for the region `all`.
     pub limit_ms: Option<f64>,
     /// Operations whose latency was taken.
     pub count: u64,
@@ -170,7 +170,7 @@ pub struct Row {
     pub p999_ms: Option<f64>,
     /// The longest.
     pub max_ms: Option<f64>,
-    /// p50 less the limit.
+    /// The median latency minus `limit_ms`.
     pub over_limit_ms: Option<f64>,
     /// Which part of them took no longer than so many milliseconds: from the fastest to the slowest, with steps that get
     /// smaller as the parts near 1.
@@ -225,7 +225,7 @@ fn curve(latency: &Histogram<u64>) -> Vec<(f64, f64)> {
     points
 }
 
-/// The middle one; of an even number the upper one.
+/// The median. For an even number of values, this is the upper of the two middle values.
 pub(super) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

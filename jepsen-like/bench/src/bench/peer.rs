@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use clap::ValueEnum;
 use hansa_client::{Call, Consistency, Expect, Key, Session};
+use hansa_consistency::quorum::majority_time;
 use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::nemesis::Layout;
 use hansa_jepsen_check::workload::{COUNTERS, REGISTERS};
@@ -151,13 +152,15 @@ impl Setup {
         }
     }
 
-    /// The round trip to the nearest other region: what a strong operation takes at least. Zero where there is none.
+    /// The time in which a region can hear from a majority of the regions, which is the lower bound for a strong
+    /// operation. With two or three regions, it is the round trip to the nearest other region.
     #[must_use]
     pub fn limit(&self, region: usize) -> Duration {
-        let spec = self.spec();
-        let others = (0..self.layout.regions).filter(|other| *other != region);
-        let nearest = others.map(|other| spec.round_trip(region, other)).min();
-        nearest.unwrap_or_default()
+        let (spec, regions) = (self.spec(), self.layout.regions);
+        let round_trips = (0..regions).map(|other| spec.round_trip(region, other));
+        let mut round_trips: Vec<Duration> = round_trips.collect();
+        round_trips.sort_unstable();
+        majority_time(&round_trips, regions).unwrap_or_default()
     }
 
     /// The round trips between all pairs, in the order (0, 1), (0, 2), (1, 2) and so on for three regions.
@@ -510,10 +513,14 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_the_way_to_the_nearest_region_and_back() {
+    fn the_limit_is_the_round_trip_to_a_majority_of_regions() {
         let limits = [0, 1, 2].map(|region| setup(3, 1).limit(region).as_millis());
         assert_eq!(limits, [90, 90, 150]);
         assert_eq!(setup(1, 3).limit(0), Duration::ZERO);
+        assert_eq!(setup(2, 1).limit(1).as_millis(), 90);
+        for regions in [5, 7] {
+            assert_eq!(setup(regions, 1).limit(0).as_millis(), 120);
+        }
         let pairs: Vec<u128> = setup(3, 1)
             .pairs()
             .iter()
