@@ -7,11 +7,13 @@
 //! # Group commit
 //!
 //! A *group* collects the effects of consecutive steps. Its writes go to the store as one atomic batch with one sync.
-//! Three threads form a pipeline:
+//! Three stages form a pipeline:
 //!
 //! - The *driver thread* steps the core and fills the open group.
-//! - The *commit thread* applies and syncs one group at a time.
-//! - The *release thread* sends the messages and replies of each durable group.
+//! - The *commit* stage applies and syncs one group at a time.
+//! - The *release* stage sends the messages and replies of each durable group.
+//!
+//! Two *commit threads* share the last two stages.
 //!
 //! The open group grows while the previous group is being synced, so a slow disk leads to larger groups instead of more
 //! syncs. A write that is not yet durable is *pending*. Each step reads the store with the pending writes laid over it,
@@ -39,7 +41,7 @@
 //!    crash then loses.
 //! 3. `get b` reads only durable data and is answered immediately.
 //!
-//! When group 7 is durable, the commit thread syncs group 8, and the release thread then sends the first two replies.
+//! When group 7 is durable, a commit thread syncs group 8 and then sends the first two replies.
 //!
 //! # Prefetching
 //!
@@ -80,7 +82,7 @@
 //! 4. `driver/turns.rs`: the loop of the driver thread.
 //! 5. `driver/group.rs`: the contents of a group.
 //! 6. `driver/claim.rs`: the state that must be durable before each kind of message leaves.
-//! 7. `driver/pipeline.rs`: the commit and release threads.
+//! 7. `driver/pipeline.rs`: the commit and release stages.
 //! 8. `driver/failure.rs`: the errors for open requests after a disk failure.
 //! 9. `driver/tips.rs`: durable positions for change streams.
 //! 10. `driver/wanted.rs`: cancellation of long scans.

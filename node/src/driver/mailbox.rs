@@ -122,6 +122,8 @@ struct Inner {
     /// Bytes of requests.
     shares: Shares,
     poked: bool,
+    /// Whether the end of the next commit pokes the driver.
+    awaits_commit: bool,
     /// Whether the driver waits, and nobody has woken it yet.
     is_asleep: bool,
     /// Takes nothing any more; what is there may still be taken out.
@@ -181,6 +183,7 @@ impl Mailbox {
                 turns: VecDeque::new(),
                 shares: Shares::of(request_bytes_max),
                 poked: false,
+                awaits_commit: false,
                 is_asleep: false,
                 closed: false,
                 stopping: false,
@@ -281,11 +284,25 @@ impl Mailbox {
         self.wake(inner);
     }
 
-    /// Makes the driver look up: a group has made progress, or a prefetch has ended.
+    /// Makes the driver look up, because a prefetch has ended.
     pub(super) fn poke(&self) {
         let mut inner = self.lock();
         inner.poked = true;
         self.wake(inner);
+    }
+
+    /// Makes the end of the next commit poke the driver. A commit may have just ended, so the driver must then check again.
+    pub(super) fn await_commit(&self) {
+        self.lock().awaits_commit = true;
+    }
+
+    /// Reports the end of a commit. It wakes the driver only if the driver has something to hand over.
+    pub(super) fn report_commit(&self) {
+        let mut inner = self.lock();
+        if std::mem::take(&mut inner.awaits_commit) {
+            inner.poked = true;
+            self.wake(inner);
+        }
     }
 
     /// Moves up to `max` mails into `into`, waiting at most `patience` (for ever when `None`) for the first,
@@ -404,6 +421,19 @@ mod tests {
             (inner.is_asleep, inner.poked, inner.mail.len()),
             (false, false, 1)
         );
+    }
+
+    #[test]
+    fn a_commit_pokes_the_driver_only_if_the_driver_waits_for_it() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let is_poked_by_commit = || {
+            mailbox.report_commit();
+            std::mem::take(&mut mailbox.lock().poked)
+        };
+        assert!(!is_poked_by_commit());
+        mailbox.await_commit();
+        assert!(is_poked_by_commit());
+        assert!(!is_poked_by_commit());
     }
 
     #[test]

@@ -1,22 +1,29 @@
-//! The commit thread, which makes groups durable, and the release thread, which then sends their replies and messages.
+//! The two commit threads, which make groups durable and then send their replies and messages.
+//!
+//! A group passes two *stages*. Each stage takes one group at a time, in order:
 //!
 //! ```text
 //! driver: step group 3 | commit: apply and sync group 2 | release: sequence file, sends, replies of group 1
 //! ```
 //!
+//! Either thread runs either stage. The thread that has committed a group also releases it, unless the other thread is
+//! still releasing an earlier group. A reply therefore does not wait for a further thread to wake, and the second
+//! thread runs only while both stages have work.
+//!
 //! The sequence file is written after the batch that it counts is on stable storage, while the next batch is being
 //! synced. If the file were written concurrently with its own batch, a power cut could keep the file and lose the
 //! batch. Every later startup would then treat the store as truncated, although no vote had left the node.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, ShardId};
+use hansa_consistency::message::Envelope;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::request::{Reason, Refusal};
 
@@ -25,6 +32,7 @@ use super::group::{Group, Output};
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, Outbound};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
+use crate::lock::lock;
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
@@ -32,7 +40,7 @@ use crate::store::{Store, StoreError, View};
 /// How far groups have come. Numbers only grow.
 #[derive(Debug, Default)]
 pub(super) struct GroupProgress {
-    /// The newest group the commit thread is done with, durable or failed.
+    /// The newest group that has left the commit stage, durable or failed.
     pub(super) committed: AtomicU64,
     /// The newest group that is durable.
     pub(super) durable: AtomicU64,
@@ -75,7 +83,7 @@ impl GroupProgress {
     }
 }
 
-/// What both threads need.
+/// What the driver thread and both stages need.
 #[derive(Clone)]
 pub(super) struct PipelineShared {
     pub(super) node: NodeId,
@@ -87,10 +95,40 @@ pub(super) struct PipelineShared {
     pub(super) rules: DiskRules,
 }
 
-/// The way of a group to the disk and out.
+/// The way of a group to the disk and out. Dropping it lets the threads end after the queued groups.
 pub(super) struct Pipeline {
-    groups: SyncSender<Group>,
-    threads: [JoinHandle<()>; 2],
+    stages: Arc<Stages>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+/// A group, and where it has tips the store as it was right after it.
+type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
+
+struct Stages {
+    around: PipelineShared,
+    queues: Mutex<Queues>,
+    has_work: Condvar,
+}
+
+struct Queues {
+    to_commit: VecDeque<Group>,
+    is_committing: bool,
+    to_release: VecDeque<Committed>,
+    /// `None` while a thread runs the release stage.
+    releaser: Option<Releaser>,
+    /// Whether the driver has handed over its last group.
+    is_closed: bool,
+    /// Whether a thread has panicked or the driver was abandoned. No further group is handled.
+    is_broken: bool,
+}
+
+impl Queues {
+    /// Whether a thread can start on the next commit. A release stage that hangs stops the commits, which bounds the memory.
+    fn can_commit(&self) -> bool {
+        !self.is_committing
+            && !self.to_commit.is_empty()
+            && self.to_release.len() <= GROUPS_IN_FLIGHT_MAX
+    }
 }
 
 impl Pipeline {
@@ -100,76 +138,167 @@ impl Pipeline {
         sequence: SequenceFile,
         newest: u64,
     ) -> io::Result<Pipeline> {
-        let (groups, to_commit) = sync_channel(GROUPS_IN_FLIGHT_MAX);
-        let (committed, to_release) = sync_channel(GROUPS_IN_FLIGHT_MAX);
         around
             .progress
             .sequence
             .store(sequence.current(), Ordering::Release);
-        let release = ReleaseThread {
+        let mut releaser = Releaser {
             around: around.clone(),
             file: sequence,
             newest,
-            written_at: Instant::now(),
+            write_at: None,
         };
-        let around = around.clone();
-        let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
-        Ok(Pipeline {
-            groups,
-            threads: [
-                thread("hansa-commit").spawn(move || commit(&around, &to_commit, &committed))?,
-                thread("hansa-release").spawn(move || release.run(&to_release))?,
-            ],
-        })
+        releaser.catch_up_when_due();
+        let queues = Queues {
+            to_commit: VecDeque::new(),
+            is_committing: false,
+            to_release: VecDeque::new(),
+            releaser: Some(releaser),
+            is_closed: false,
+            is_broken: false,
+        };
+        let mut pipeline = Pipeline {
+            stages: Arc::new(Stages {
+                around: around.clone(),
+                queues: Mutex::new(queues),
+                has_work: Condvar::new(),
+            }),
+            threads: Vec::new(),
+        };
+        for _ in 0..2 {
+            let stages = Arc::clone(&pipeline.stages);
+            let thread = std::thread::Builder::new().name("hansa-commit".to_owned());
+            pipeline.threads.push(thread.spawn(move || stages.run())?);
+        }
+        Ok(pipeline)
     }
 
-    /// Hands a group on. Does not block while at most [`GROUPS_IN_FLIGHT_MAX`] are under way. An error gives
-    /// the group back: the threads have ended, which only a panic in them explains.
+    /// Queues a group without blocking. An error gives the group back: the threads have ended early.
     pub(super) fn hand_over(&self, group: Group) -> Result<(), Box<Group>> {
-        let sent = self.groups.send(group);
-        sent.map_err(|SendError(group)| Box::new(group))
+        let mut queues = lock(&self.stages.queues);
+        if queues.is_broken {
+            return Err(Box::new(group));
+        }
+        queues.to_commit.push_back(group);
+        self.stages.offer_commit(queues);
+        Ok(())
     }
 
-    /// Returns when everything handed over is durable and said.
-    pub(super) fn finish(self) {
-        drop(self.groups);
-        for thread in self.threads {
-            // A panic was printed when it happened, and whoever waited for that thread has been refused.
+    /// Returns when every group that was handed over is durable and released.
+    pub(super) fn finish(mut self) {
+        self.close();
+        for thread in self.threads.drain(..) {
+            // A panic was printed when it happened, and the requests that waited for that thread have failed.
             let _ = thread.join();
+        }
+        let releaser = lock(&self.stages.queues).releaser.take();
+        if let Some(mut releaser) = releaser
+            && !self.stages.around.progress.is_abandoned()
+            && releaser.write_sequence().is_err()
+        {
+            tracing::warn!("cannot update the store sequence file during shutdown");
+        }
+    }
+
+    fn close(&self) {
+        lock(&self.stages.queues).is_closed = true;
+        self.stages.has_work.notify_all();
+    }
+}
+
+impl Drop for Pipeline {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Breaks the pipeline if its thread ends early, and drops the queued groups so that no request waits for them.
+struct BreakOnEarlyExit<'a>(&'a Stages);
+
+impl Drop for BreakOnEarlyExit<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() || self.0.around.progress.is_abandoned() {
+            let mut queues = lock(&self.0.queues);
+            queues.is_broken = true;
+            queues.to_commit.clear();
+            queues.to_release.clear();
+            self.0.has_work.notify_all();
         }
     }
 }
 
-/// A group, and where it has tips the store as it was right after it.
-type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
-
-/// The commit thread: one batch and one sync per group.
-fn commit(around: &PipelineShared, groups: &Receiver<Group>, next: &SyncSender<Committed>) {
-    let progress = &around.progress;
-    for mut group in groups {
-        if progress.is_abandoned() {
-            return;
-        }
-        group.failed = progress.failure_of(group.life);
-        if let Some(batch) = group.batch.take()
-            && group.failed.is_none()
-        {
-            group.failed = match make_durable(around, &mut group, &batch) {
-                Ok(()) => None,
-                Err(error) => Some(progress.fail(failure(&group, &error), &around.mailbox)),
-            };
-        }
-        if group.failed.is_none() {
-            progress.durable.store(group.number, Ordering::Release);
-        }
-        let has_tips = group.says.iter().any(|it| matches!(it, Output::Tip(_)));
-        let view = has_tips.then(|| snapshot(around));
-        progress.committed.store(group.number, Ordering::Release);
-        around.mailbox.poke();
-        if next.send((group, view)).is_err() {
-            return;
+impl Stages {
+    /// The loop of a commit thread. One thread alone can finish all work, so a thread ends as soon as the pipeline is closed and it
+    /// finds nothing to do.
+    fn run(&self) {
+        let _exit = BreakOnEarlyExit(self);
+        let mut queues = lock(&self.queues);
+        while !queues.is_broken && !self.around.progress.is_abandoned() {
+            let write_at = queues.releaser.as_ref().and_then(|it| it.write_at);
+            let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
+            let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());
+            if can_release && let Some(mut releaser) = queues.releaser.take() {
+                let committed = queues.to_release.pop_front();
+                self.offer_commit(queues);
+                if let Some(committed) = committed {
+                    releaser.release(committed);
+                }
+                releaser.catch_up_when_due();
+                queues = lock(&self.queues);
+                queues.releaser = Some(releaser);
+            } else if queues.can_commit()
+                && let Some(group) = queues.to_commit.pop_front()
+            {
+                queues.is_committing = true;
+                drop(queues);
+                let committed = commit(&self.around, group);
+                queues = lock(&self.queues);
+                queues.is_committing = false;
+                queues.to_release.push_back(committed);
+            } else if queues.is_closed {
+                return;
+            } else if let Some(left) = left {
+                let waited = self.has_work.wait_timeout(queues, left);
+                queues = waited.unwrap_or_else(PoisonError::into_inner).0;
+            } else {
+                queues = self
+                    .has_work
+                    .wait(queues)
+                    .unwrap_or_else(PoisonError::into_inner);
+            }
         }
     }
+
+    /// Unlocks the queues, and wakes an idle thread if the next commit can start.
+    fn offer_commit(&self, queues: MutexGuard<'_, Queues>) {
+        let can_commit = queues.can_commit();
+        drop(queues);
+        if can_commit {
+            self.has_work.notify_one();
+        }
+    }
+}
+
+/// The commit stage: one batch and one sync.
+fn commit(around: &PipelineShared, mut group: Group) -> Committed {
+    let progress = &around.progress;
+    group.failed = progress.failure_of(group.life);
+    if let Some(batch) = group.batch.take()
+        && group.failed.is_none()
+    {
+        group.failed = match make_durable(around, &mut group, &batch) {
+            Ok(()) => None,
+            Err(error) => Some(progress.fail(failure(&group, &error), &around.mailbox)),
+        };
+    }
+    if group.failed.is_none() {
+        progress.durable.store(group.number, Ordering::Release);
+    }
+    let has_tips = group.says.iter().any(|it| matches!(it, Output::Tip(_)));
+    let view = has_tips.then(|| snapshot(around));
+    progress.committed.store(group.number, Ordering::Release);
+    around.mailbox.report_commit();
+    (group, view)
 }
 
 fn snapshot(around: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
@@ -220,33 +349,28 @@ fn failure(group: &Group, error: &StoreError) -> Failure {
     }
 }
 
-/// The release thread: says what was waiting.
-struct ReleaseThread {
+/// The release stage: sends the replies and messages that waited for a group.
+struct Releaser {
     around: PipelineShared,
     file: SequenceFile,
     /// The newest store sequence that is durable in the store.
     newest: u64,
-    written_at: Instant,
+    /// When the sequence file is written even if no vote needs it. `None` while the file is up to date.
+    write_at: Option<Instant>,
 }
 
-impl ReleaseThread {
-    fn run(mut self, groups: &Receiver<Committed>) {
-        loop {
-            let due = SEQUENCE_SYNC_INTERVAL.saturating_sub(self.written_at.elapsed());
-            match groups.recv_timeout(due) {
-                Ok(_) if self.around.progress.is_abandoned() => return,
-                Ok(group) => self.release(group),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-            if self.written_at.elapsed() >= SEQUENCE_SYNC_INTERVAL {
-                // A failure here costs nothing yet: the file only lags. The next vote meets it.
-                let _ = self.write_sequence();
-                self.written_at = Instant::now();
-            }
+impl Releaser {
+    /// Writes the sequence file once it has been behind the store for [`SEQUENCE_SYNC_INTERVAL`].
+    fn catch_up_when_due(&mut self) {
+        if self.newest <= self.file.current() {
+            self.write_at = None;
+            return;
         }
-        if !self.around.progress.is_abandoned() && self.write_sequence().is_err() {
-            tracing::warn!("cannot update the store sequence file during shutdown");
+        let now = Instant::now();
+        if *self.write_at.get_or_insert(now + SEQUENCE_SYNC_INTERVAL) <= now {
+            // After a failure the file only stays behind. The next vote meets the failure.
+            let _ = self.write_sequence();
+            self.write_at = None;
         }
     }
 
@@ -271,8 +395,9 @@ impl ReleaseThread {
                 });
             }
         }
+        let mut to_self = Vec::new();
         match group.failed.take() {
-            None => self.say((group, view)),
+            None => self.say((group, view), &mut to_self),
             Some(failure) => {
                 let leaked = self.around.progress.leaked.load(Ordering::Acquire);
                 group.fail(&failure, leaked);
@@ -282,7 +407,12 @@ impl ReleaseThread {
             .progress
             .released
             .store(number, Ordering::Release);
-        self.around.mailbox.poke();
+        // Only now does the driver count the group as durable. An earlier step on these messages would wait for another group.
+        for envelope in to_self {
+            self.around
+                .mailbox
+                .put(Mail::Event(Event::Received(envelope)));
+        }
     }
 
     /// Brings the small file up to what the store holds durably.
@@ -293,20 +423,16 @@ impl ReleaseThread {
         let begun = Instant::now();
         let written = self.file.write(self.newest);
         written.map_err(|error| Arc::from(error.to_string()))?;
-        self.written_at = Instant::now();
         let progress = &self.around.progress;
         progress.sequence.store(self.newest, Ordering::Release);
         self.around.observer.sequence_synced(begun.elapsed());
         Ok(())
     }
 
-    fn say(&self, (group, view): Committed) {
+    fn say(&self, (group, view): Committed, to_self: &mut Vec<Envelope>) {
         for say in group.says {
             match say {
-                Output::Send { to, envelope } if to == self.around.node => {
-                    let event = Event::Received(envelope);
-                    self.around.mailbox.put(Mail::Event(event));
-                }
+                Output::Send { to, envelope } if to == self.around.node => to_self.push(envelope),
                 Output::Send { to, envelope } => self.around.outbound.send(to, envelope),
                 Output::Reply { open, result } => open.answer(result),
                 Output::Tip(due) => {

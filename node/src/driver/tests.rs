@@ -1,5 +1,5 @@
 //! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover
-//! messages to peers, prefetching, tips for change streams, and disk mutants.
+//! the commit threads, messages to peers, prefetching, tips for change streams, and disk mutants.
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -387,6 +387,7 @@ async fn until(driver: &DriverHandle, what: impl Fn(&DriverHandle) -> bool) {
 
 const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
+mod groups;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod peers;

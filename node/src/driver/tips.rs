@@ -4,7 +4,7 @@
 //! snapshot in which those writes are durable.
 //!
 //! While a keyspace has listeners, the driver thread adds the timestamps to each group that it hands over. The commit
-//! thread takes the snapshot after that group's sync and before the next batch. The release thread publishes both with
+//! stage takes the snapshot after that group's sync and before the next batch. The release stage publishes both with
 //! the group's replies. A stream therefore never reports a change that a crash could undo, and the driver thread does
 //! no reads for it.
 

@@ -494,15 +494,28 @@ impl Turns {
         self.open.is_empty() && released + 1 == self.open.number
     }
 
-    /// Hands the group on when the disk is idle; a full one also while the last is being synced.
-    fn hand_over(&mut self) {
-        let committed = self.around.progress.committed.load(Ordering::Acquire);
-        let under_way = self.open.number - 1 - committed;
+    /// Whether the pipeline takes the open group now: when the disk is idle, and a full group also during the previous sync. If not,
+    /// the end of that sync wakes the driver, provided that the driver has something to hand over.
+    fn may_hand_over(&self) -> bool {
         let room = match self.open.is_full() {
             true => GROUPS_IN_FLIGHT_MAX as u64,
             false => 1,
         };
-        if under_way >= room {
+        let committed = &self.around.progress.committed;
+        let has_room = || self.open.number - 1 - committed.load(Ordering::Acquire) < room;
+        if has_room() {
+            return true;
+        }
+        let may_have_tips = !self.listeners.is_empty() || self.is_listening;
+        if !self.open.is_empty() || may_have_tips {
+            self.around.mailbox.await_commit();
+        }
+        has_room()
+    }
+
+    /// Passes the open group to the pipeline if it is not empty and the pipeline has room.
+    fn hand_over(&mut self) {
+        if !self.may_hand_over() {
             return;
         }
         self.add_tips();
@@ -511,12 +524,12 @@ impl Turns {
         }
         let group = self.close_group();
         if let Err(group) = self.pipeline.hand_over(group) {
-            tracing::error!("the commit thread exited unexpectedly; shutting down the node");
+            tracing::error!("a commit thread exited unexpectedly; shutting down the node");
             let failure = Failure {
                 life: group.life,
                 nothing_from: None,
                 trouble: DiskTrouble::Failed,
-                cause: "the commit thread exited unexpectedly".into(),
+                cause: "a commit thread exited unexpectedly".into(),
             };
             group.fail(&failure, u64::MAX);
             self.stopping = true;
@@ -600,7 +613,7 @@ impl Turns {
             let last = self.close_group();
             if !last.is_empty() && self.pipeline.hand_over(last).is_err() {
                 tracing::error!(
-                    "the commit thread exited before the last batch could be written during shutdown"
+                    "a commit thread exited before the last batch could be written during shutdown"
                 );
             }
         }

@@ -1,0 +1,101 @@
+//! Tests of the threads that commit and release groups, without a driver thread.
+
+use std::sync::mpsc;
+use std::thread::ThreadId;
+
+use hansa_consistency::message::Message;
+
+use super::peers::{PEER, from_peer};
+use super::*;
+use crate::driver::group::Group;
+
+/// Reports the thread of each commit and each send. A send then waits for a permit.
+struct Probe {
+    commits: mpsc::Sender<ThreadId>,
+    sends: mpsc::Sender<(u64, ThreadId)>,
+    permits: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Outbound for Probe {
+    fn send(&self, _to: NodeId, envelope: Envelope) {
+        let thread = std::thread::current().id();
+        self.sends.send((envelope.store_sequence, thread)).unwrap();
+        // Fails at once when the test has dropped the sender.
+        let _ = self.permits.lock().unwrap().recv();
+    }
+}
+
+impl Observer for Probe {
+    fn note(&self, _note: Note) {}
+
+    fn group(&self, _group: &GroupStats) {
+        self.commits.send(std::thread::current().id()).unwrap();
+    }
+
+    fn sequence_synced(&self, _took: Duration) {}
+
+    fn condition(&self, _condition: &Condition) {}
+}
+
+/// A group with one write, and one message that carries the group's number.
+fn numbered_group(number: u64) -> Group {
+    let mut group = Group::new(number, 0);
+    group.batch = Some(Arc::new(vec![Write {
+        family: Family::Data,
+        key: Bytes::from_static(b"key"),
+        value: None,
+    }]));
+    let envelope = Envelope {
+        store_sequence: number,
+        ..from_peer(Message::StartAsk)
+    };
+    group.send(PEER, envelope);
+    group
+}
+
+#[test]
+fn a_group_is_released_by_its_committer_while_the_other_thread_commits_later_groups() {
+    let fixture = Fixture::new();
+    let (commits, committed) = mpsc::channel();
+    let (sends, sent) = mpsc::channel();
+    let (permit, permits) = mpsc::channel();
+    let probe = Arc::new(Probe {
+        commits,
+        sends,
+        permits: Mutex::new(permits),
+    });
+    let around = PipelineShared {
+        node: NodeId(0),
+        store: fixture.store.clone(),
+        mailbox: Arc::new(Mailbox::new(0, 0)),
+        progress: Arc::default(),
+        outbound: probe.clone(),
+        observer: probe,
+        rules: DiskRules::default(),
+    };
+    let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
+    let patience = Duration::from_secs(60);
+
+    pipeline.hand_over(numbered_group(1)).unwrap();
+    let first = committed.recv_timeout(patience).unwrap();
+    assert_eq!(sent.recv_timeout(patience).unwrap(), (1, first));
+
+    for number in 2..=3 {
+        pipeline.hand_over(numbered_group(number)).unwrap();
+        assert_ne!(committed.recv_timeout(patience).unwrap(), first);
+    }
+    assert!(
+        sent.try_recv().is_err(),
+        "a release overtook an earlier release"
+    );
+
+    // Some of these groups wait for the release stage, and all are finished at the end.
+    for number in 4..=8 {
+        pipeline.hand_over(numbered_group(number)).unwrap();
+    }
+    drop(permit);
+    pipeline.finish();
+    let order: Vec<u64> = sent.try_iter().map(|(number, _)| number).collect();
+    assert_eq!(order, [2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(around.progress.released.load(Ordering::Acquire), 8);
+}
