@@ -134,10 +134,12 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Streams(commands::streams::StreamsArgs),
-    /// Compare the throughput at each consistency level with an earlier `hansa` binary.
+    /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
     Versions(commands::versions::VersionsArgs),
+    /// Draw an SVG chart of strong get and put latency in each region, from the saved output of `bench --json`.
+    Chart(commands::chart::ChartArgs),
 }
 
 fn main() -> ExitCode {
@@ -155,6 +157,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Streams(args)) => commands::streams::streams(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
+        Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
         None => commands::bench::bench(args),
     }
 }

@@ -17,7 +17,7 @@
 //! - `mix.rs`, `keys.rs` and `schedule.rs`: choose each operation, its key and its start time.
 //! - `peer.rs` and `redis.rs`: start and call the databases.
 //! - `load.rs`: runs one load.
-//! - `figures.rs` and `machine.rs`: record latencies, CPU time and disk speed.
+//! - `figures.rs`, `machine.rs` and `driver_cpu.rs`: record latencies, CPU time and disk speed.
 //! - `turns.rs`: compares clusters in alternating rounds.
 //! - `table.rs` and `document.rs`: text and JSON output.
 //!
@@ -33,7 +33,7 @@
 //! - [`age`]: the overhead of many restarts and deletions.
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
-//! - [`versions`]: throughput compared with an earlier binary.
+//! - [`versions`]: throughput, CPU time and latency compared with an earlier binary.
 //! - [`repair`]: the cost of comparing two replicas. It does not start a cluster.
 
 use std::collections::BTreeMap;
@@ -49,6 +49,7 @@ pub mod age;
 pub mod bars;
 pub mod cut;
 pub mod document;
+pub(crate) mod driver_cpu;
 mod figures;
 pub mod gaps;
 pub mod grow;
@@ -76,46 +77,46 @@ pub use load::{CLIENTS_MAX, Load, VALUE_BYTES_MAX};
 pub use peer::{Database, Setup};
 pub use schedule::Schedule;
 
+use driver_cpu::DriverCpu;
 use figures::Tally;
 use load::Measured;
 use peer::{Connection, Peer};
 
-/// Above this part of one processor the generator is what was measured.
+/// If the generator uses more than this fraction of one core, a run measures the generator instead of the database.
 pub const GENERATOR_BUSY_MAX: f64 = 0.8;
 
-/// One load on one cluster, measured.
+/// The result of one load on one cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
     /// The database.
     pub target: Database,
     /// The load, by name.
     pub series: String,
-    /// `open` where operations are due at times that the rate draws and latency counts from then; `closed` where a
-    /// client asks again when it was answered.
+    /// `open` for an open loop, or `closed` for a closed loop.
     pub schedule: &'static str,
-    /// Operations a second that were asked for, in an open loop.
+    /// The requested operations per second of an open loop.
     pub rate: Option<f64>,
     /// Clients of each region.
     pub clients: Vec<usize>,
-    /// What else was set.
+    /// The other settings of the load and the cluster.
     pub settings: Settings,
     /// Round trips between the regions, in the order (0, 1), (0, 2), (1, 2) for three.
     pub wan_ms: Vec<f64>,
-    /// How long operations counted.
+    /// The length of the measurement.
     pub seconds: f64,
     /// The median of 200 disk syncs, right before the load or right after it, whichever is worse.
     pub sync_p50_ms: f64,
-    /// Processor time of all server processes for each operation; `None` when there was none.
+    /// The CPU time of all server processes per operation; `None` if no operation finished.
     pub server_cpu_us_per_op: Option<f64>,
-    /// Processor time of the generator for each operation.
+    /// The CPU time of the generator per operation.
     pub generator_cpu_us_per_op: Option<f64>,
-    /// What part of its one processor the generator used.
+    /// The fraction of one core that the generator used.
     pub generator_busy: f64,
     /// Memory of each server process at the end, bytes.
     pub resident_bytes: Vec<u64>,
-    /// What the data of each server takes on disk at the end, bytes.
+    /// The disk usage of each server at the end, in bytes.
     pub disk_bytes: Vec<u64>,
-    /// Operations that were due and that no client came to begin.
+    /// The number of scheduled operations that no client started.
     pub not_begun: u64,
     /// By operation, level and region; then the same for all regions together.
     pub rows: Vec<Row>,
@@ -126,25 +127,25 @@ pub struct Run {
 pub struct Settings {
     /// Regions.
     pub regions: usize,
-    /// Nodes in each.
+    /// Nodes per region.
     pub nodes_per_region: usize,
     /// The storage engine of Hansa.
     pub engine: String,
-    /// The part of each operation.
+    /// The fraction of each kind of operation.
     pub mix: BTreeMap<&'static str, f64>,
-    /// The part of each level.
+    /// The fraction of each consistency level.
     pub levels: BTreeMap<&'static str, f64>,
-    /// Keys that were there before.
+    /// The number of keys that were written before the load.
     pub keys: u64,
-    /// Whose keys a region asked for.
+    /// The division of the keys among the regions.
     pub keys_of: keys::Share,
-    /// How much some keys were preferred.
+    /// The skew of the key distribution.
     pub skew: f64,
     /// The length of values.
     pub value_bytes: usize,
-    /// What did not count, seconds.
+    /// The length of the warm-up.
     pub warm_up_seconds: f64,
-    /// What everything was drawn from.
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
@@ -167,7 +168,7 @@ impl Settings {
 }
 
 impl Run {
-    /// The row of an operation in a region; `all` is one.
+    /// The row of an operation in a region, or in [`ALL_REGIONS`].
     #[must_use]
     pub fn row(&self, operation: mix::Kind, region: &str) -> Option<&Row> {
         let mut rows = self.rows.iter();
@@ -193,7 +194,7 @@ impl Run {
             all.add(tally);
         }
         rows.extend(all.rows(ALL_REGIONS, None, measured.seconds));
-        let operations = all.ended();
+        let operations = measured.operations();
         let each = |cpu: f64| (operations > 0).then(|| cpu * 1e6 / operations as f64);
         Run {
             target,
@@ -209,9 +210,9 @@ impl Run {
             wan_ms: setup.pairs().into_iter().map(ms).collect(),
             seconds: measured.seconds,
             sync_p50_ms: ms(sync_p50),
-            server_cpu_us_per_op: each(measured.server_cpu),
-            generator_cpu_us_per_op: each(measured.generator_cpu),
-            generator_busy: measured.generator_cpu / measured.seconds.max(1e-9),
+            server_cpu_us_per_op: each(measured.cpu.servers),
+            generator_cpu_us_per_op: each(measured.cpu.generator),
+            generator_busy: measured.cpu.generator / measured.seconds.max(1e-9),
             resident_bytes: usage.iter().map(|node| node.memory).collect(),
             disk_bytes: usage.iter().map(|node| node.disk).collect(),
             not_begun: measured.not_begun,
@@ -223,11 +224,11 @@ impl Run {
 /// The name of all regions together.
 pub const ALL_REGIONS: &str = "all";
 
-/// The runtime of the generator: one thread of its own, so that its processor time is told from the link proxies', which
-/// run in the same process.
+/// Starts the generator's runtime. It has its own thread, which separates its CPU time from that of the link proxies
+/// in the same process.
 ///
 /// # Errors
-/// When the system has no thread left.
+/// When the thread cannot be started.
 pub fn generator() -> Result<Runtime> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
@@ -237,14 +238,14 @@ pub fn generator() -> Result<Runtime> {
     runtime.context("cannot start the runtime of the load generator")
 }
 
-/// A cluster with connections to it, on which one load after the other is measured.
+/// A running cluster and its client connections, on which loads are measured one after another.
 pub struct Bench {
     database: Database,
     setup: Setup,
     peer: Peer,
     connections: Vec<Vec<Connection>>,
     generator: Handle,
-    /// Last: the data is on it.
+    /// Holds the cluster's data, so it must be dropped last.
     folder: TempDir,
 }
 
@@ -252,7 +253,7 @@ impl Bench {
     /// Starts a cluster and connects to it.
     ///
     /// # Errors
-    /// When it can not be started or reached.
+    /// When the cluster cannot be started or reached.
     pub async fn start(database: Database, setup: &Setup, generator: &Handle) -> Result<Bench> {
         let folder = tempfile::Builder::new().prefix("hansa-bench-").tempdir();
         let folder = folder.context("cannot create a temporary directory")?;
@@ -273,26 +274,34 @@ impl Bench {
         }
     }
 
-    /// Writes the keys of a load, waits until all nodes hold them, and measures it.
+    /// Writes the keys of a load, waits until all nodes hold them, and measures the load.
     ///
     /// # Errors
-    /// When the load is out of bounds, or the keys can not be written or do not arrive everywhere.
+    /// When the load is invalid, or the keys cannot be written or do not reach every node.
     pub async fn measure(&mut self, series: &str, load: &Load) -> Result<Run> {
+        Ok(self.measure_with_drivers(series, load).await?.0)
+    }
+
+    /// Like [`Bench::measure`], and also returns the CPU time of the driver threads if the database is Hansa.
+    pub(crate) async fn measure_with_drivers(
+        &mut self,
+        series: &str,
+        load: &Load,
+    ) -> Result<(Run, Option<DriverCpu>)> {
         load.check(self.setup.layout.regions)?;
         self.database.check(&self.setup, &load.mix, &load.levels)?;
         load::fill(load, &self.connections, &self.generator).await?;
         self.peer.settle().await?;
         let sync = machine::sync_p50(self.folder.path())?;
         let processes = self.peer.processes();
-        let cpu = || (machine::cpu_of(&processes), machine::cpu_of_generator());
-        let measured = load::measure(load, &self.connections, &self.generator, cpu).await?;
+        let measured = load::measure(load, &self.connections, &self.generator, &processes).await?;
         if self.peer.processes() != processes {
             bail!("a node exited during the load");
         }
         let usage = self.peer.usage().await;
         let after = machine::sync_p50(self.folder.path())?;
         let sync_p50 = sync.max(after);
-        Ok(Run::of(
+        let run = Run::of(
             self.database,
             series,
             &self.setup,
@@ -300,13 +309,18 @@ impl Bench {
             &measured,
             sync_p50,
             usage,
-        ))
+        );
+        let driver_cpu = (self.database == Database::Hansa).then(|| {
+            let drivers = measured.cpu.drivers.as_deref();
+            DriverCpu::new(series, drivers, measured.operations(), measured.seconds)
+        });
+        Ok((run, driver_cpu))
     }
 
-    /// Ends the cluster.
+    /// Stops the cluster.
     ///
     /// # Errors
-    /// When a node ended by itself, or not as it should.
+    /// When a node exited early or did not stop cleanly.
     pub async fn stop(self) -> Result<()> {
         // Nodes wait for open streams when they stop, and those end on the generator's runtime.
         drop(self.connections);

@@ -1,10 +1,11 @@
 //! The `bench` command and its subcommands.
 //!
-//! [`mod@bench`] implements the main command. Each other module has the options of one subcommand, and runs the
-//! benchmark of the same name in `crate::bench`.
+//! [`mod@bench`] implements the main command. [`chart`] draws saved results. Each other module has the options of one
+//! subcommand, and runs the benchmark of the same name in `crate::bench`.
 
 pub mod age;
 pub mod bench;
+pub mod chart;
 pub mod cut;
 pub mod grow;
 pub mod large;

@@ -8,6 +8,8 @@
 //! - `scaling.rs`: results at several sizes.
 //! - `losses.rs`: the pause after a region fails.
 //! - `costs.rs`: CPU time, memory and disk speed.
+//!
+//! `chart.rs` draws the latency of strong operations as a separate SVG file.
 
 use std::fs;
 use std::path::Path;
@@ -19,10 +21,12 @@ use hansa_jepsen_cluster::report::{frame, words};
 
 use crate::bench::bars::{Bar, Verdict};
 use crate::bench::document::{Document, Facts};
+use crate::bench::driver_cpu::DriverCpu;
 use crate::bench::keys::Share;
 use crate::bench::{ALL_REGIONS, Row, Run, bars};
 
 mod bars_table;
+pub(crate) mod chart;
 mod costs;
 mod curves;
 mod losses;
@@ -43,21 +47,31 @@ const VERSION_MAX: usize = 40;
 /// Writes the report of a benchmark.
 ///
 /// # Errors
-/// When `path` can not be written.
+/// When `path` cannot be written.
 pub fn write(document: &Document, path: &Path) -> anyhow::Result<()> {
-    fs::write(path, render(document)).with_context(|| format!("cannot write {}", path.display()))
+    save(&render(document), path)
+}
+
+/// Writes a rendered report or chart to a file.
+pub(crate) fn save(markup: &str, path: &Path) -> anyhow::Result<()> {
+    fs::write(path, markup).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// The report as text: see [`write()`].
 #[must_use]
 pub fn render(document: &Document) -> String {
+    render_with_drivers(document, &[])
+}
+
+/// Like [`render`], with a table of the driver threads' CPU time.
+pub(crate) fn render_with_drivers(document: &Document, driver_cpu: &[DriverCpu]) -> String {
     let heading = heading(&document.bars);
     let mut main = summary(document, &heading);
     main += &bars_table::section(document);
     main += &losses::section(&document.losses);
     main += &scaling::section(document.series.as_ref());
     main += &loads(&document.runs);
-    main += &costs::section(&document.runs);
+    main += &costs::section(&document.runs, driver_cpu);
     let parts = [
         (!document.bars.is_empty(), "bars", "Bars"),
         (!document.losses.is_empty(), "losses", "A region is lost"),

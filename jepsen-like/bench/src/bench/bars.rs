@@ -2,6 +2,8 @@
 //!
 //! The targets assume a median disk sync of at most [`SYNC_MAX_MS`]. On a slower disk, a missed target is reported as
 //! undecided, unless it is a latency that misses by more than the disk can explain.
+//!
+//! Some targets are ratios to etcd under the same load in the same benchmark. They are undecided if etcd is not measured.
 
 use std::time::Duration;
 
@@ -10,48 +12,53 @@ use hansa_jepsen_check::history::Level;
 use serde::Serialize;
 use tokio::runtime::Handle;
 
+use super::driver_cpu::DriverCpu;
 use super::gaps::{self, Fault, Loss};
 use super::keys::Share;
 use super::mix::{Kind, Mix, Weighted};
 use super::{ALL_REGIONS, Bench, Database, Load, Run, Setup};
 
-/// The bars hold where the median of a disk sync is at most this.
+/// The targets apply if the median disk sync takes at most this long.
 pub const SYNC_MAX_MS: f64 = 0.5;
-/// What a run without the long loads does not decide.
+/// The targets that need the long loads.
 pub const NOT_DECIDED: [&str; 1] =
     ["memory and disk of a node with 1 M keys of 100 bytes (--bars-long)"];
 
-/// So many disk syncs explain a latency at most: an operation waits for a few, some of which wait for one under way.
+/// The most disk syncs that can delay one operation. It waits for a few, and each can wait for a sync in progress.
 const SYNCS_WAITED_MAX: f64 = 10.0;
 
-/// A strong get may take so much more than the link, milliseconds.
-const GET_OVER_MS: f64 = 3.0;
-/// A strong put or compare-and-set.
+/// The maximum median latency of a strong get above the link.
+const GET_OVER_MS: f64 = 2.0;
+/// The maximum median latency of a strong put or compare-and-set above the link.
 const WRITE_OVER_MS: f64 = 5.0;
-/// From p50 to p99 of a strong operation.
+/// The maximum difference between p99 and p50 of a strong operation.
 const SPREAD_MS: f64 = 15.0;
-/// A contended write, in round trips to the nearest region.
+/// The maximum median latency of a contended write, in round trips of the link.
 const CONTENDED_TRIPS: f64 = 3.0;
-/// An eventual get at one client.
+/// The maximum median latency of an eventual get with one client.
 const LOCAL_GET_MS: f64 = 0.15;
-/// An eventual get, processor time of all servers, at 64 clients.
+/// The maximum CPU time of all servers per eventual get, with 64 clients.
 const LOCAL_GET_CPU_US: f64 = 50.0;
-/// Durable eventual puts a second at 256 clients.
+/// The minimum number of durable eventual puts per second, with 256 clients.
 const LOCAL_PUTS: f64 = 20_000.0;
-/// Their processor time on all servers.
+/// The maximum CPU time of all servers per eventual put, with 256 clients.
 const LOCAL_PUT_CPU_US: f64 = 80.0;
-/// Their number for each put of etcd.
-const PUTS_PER_ETCD: f64 = 1.5;
+/// The minimum throughput of eventual puts, relative to etcd.
+const PUTS_PER_ETCD: f64 = 3.0;
+/// The maximum CPU time of all servers per eventual or strong put, relative to etcd.
+const PUT_CPU_PER_ETCD: f64 = 0.25;
+/// The maximum median latency of a strong put above the link, relative to etcd in its leader's region.
+const PUT_OVER_PER_ETCD: f64 = 1.0;
 
-/// A node with [`MEMORY_KEYS`] keys, after all were read: the most that it holds in memory, MB.
+/// The maximum resident memory of a node after all [`MEMORY_KEYS`] keys were read.
 const MEMORY_MB: f64 = 200.0;
-/// The same on its disk.
+/// The maximum disk usage of that node.
 const DISK_MB: f64 = 200.0;
-/// See [`MEMORY_MB`].
+/// The number of keys for the memory and disk targets.
 const MEMORY_KEYS: u64 = 1_000_000;
-/// How long reading them all may take, in each region at the same time.
+/// The time limit for reading those keys in all regions concurrently.
 const MEMORY_WITHIN: Duration = Duration::from_secs(1800);
-/// Clients of a region that read them.
+/// The number of clients per region that read those keys.
 const MEMORY_CLIENTS: usize = 32;
 
 /// The unit of latencies.
@@ -59,14 +66,14 @@ pub(super) const MS: &str = "ms";
 /// The unit of comparisons with a peer.
 const TIMES: &str = "times";
 
-/// Clients of a region under strong loads.
+/// The number of clients per region in the strong loads.
 const CLIENTS: usize = 8;
-/// Keys of strong loads: so many that fewer than one in four hundred writes of a region meets another one of it on its
-/// key, and waits for it for up to a round trip. Enough of those are the 99th percentile.
+/// The number of keys in the strong loads. Fewer than one write in 400 then waits for another write to its key, so such
+/// waits do not determine the 99th percentile.
 const KEYS: u64 = 9000;
-/// With fewer regions no majority is left when one is lost.
-const LOSING_FROM: usize = 3;
-/// Keys of local loads.
+/// The fewest regions that keep a majority when one region is lost.
+const FAILOVER_REGIONS_MIN: usize = 3;
+/// The number of keys in the eventual loads.
 const LOCAL_KEYS: u64 = 10_000;
 
 const GET: &str = "strong get";
@@ -80,41 +87,41 @@ const LOCAL_GET_64: &str = "eventual get, 64 clients";
 const LOCAL_PUT_256: &str = "eventual put, 256 clients";
 const MEMORY: &str = "eventual get, 1 M keys, each once in each region";
 
-/// Whether a bar holds.
+/// Whether a target is met.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "verdict", rename_all = "lowercase")]
 pub enum Verdict {
-    /// It holds; by so much to spare.
+    /// The target is met.
     Met {
-        /// In the unit of the bar.
+        /// The margin, in the unit of the target.
         by: f64,
     },
-    /// It does not.
+    /// The target is missed.
     Missed {
-        /// In the unit of the bar; `None` where no operation succeeded.
+        /// The shortfall, in the unit of the target; `None` if no operation succeeded.
         by: Option<f64>,
     },
-    /// Nobody knows.
+    /// The run does not show whether the target is met.
     Undecided {
         /// The reason.
         why: String,
     },
 }
 
-/// A bar.
+/// A performance target and its verdict.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Bar {
-    /// What is measured.
+    /// The name of the measurement.
     pub name: String,
-    /// Whether the bound is the most that is allowed, or the least.
+    /// Whether the bound is a maximum; otherwise it is a minimum.
     pub at_most: bool,
     /// The bound.
     pub bound: f64,
-    /// Of the bound and what was measured.
+    /// The unit of the bound and of the measured value.
     pub unit: &'static str,
-    /// What was measured; `None` when it was not.
+    /// The measured value, if there is one.
     pub measured: Option<f64>,
-    /// What came of it.
+    /// The verdict.
     #[serde(flatten)]
     pub verdict: Verdict,
 }
@@ -163,7 +170,7 @@ impl Bar {
         }
     }
 
-    /// One line.
+    /// The target and its verdict as one line of text.
     #[must_use]
     pub fn line(&self) -> String {
         let Bar { name, unit, .. } = self;
@@ -182,7 +189,7 @@ impl Bar {
     }
 }
 
-/// What came of a bar. The sync is that of its run; `None` where there was none.
+/// Judges a measurement. `sync_ms` is the median disk sync of its run, or `None` if there was no run.
 fn verdict(threshold: Threshold, measured: Option<f64>, sync_ms: Option<f64>) -> Verdict {
     let Some(measured) = measured else {
         return match sync_ms {
@@ -214,18 +221,18 @@ fn verdict(threshold: Threshold, measured: Option<f64>, sync_ms: Option<f64>) ->
     }
 }
 
-/// A load by name.
+/// A named load.
 struct Series {
     name: &'static str,
     load: Load,
 }
 
-/// How long each load counts, and what does not before.
+/// The timing and the seed of all loads.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// What counts.
+    /// The length of each measurement.
     pub time: Duration,
-    /// What does not.
+    /// The length of the warm-up before each measurement.
     pub warm_up: Duration,
     /// The seed of all loads.
     pub seed: u64,
@@ -248,7 +255,7 @@ impl Pace {
         }
     }
 
-    /// The loads behind links with delay.
+    /// The loads for a cluster with delayed links.
     fn far(self, regions: usize) -> Vec<Series> {
         let strong = |name, kind, share| Series {
             name,
@@ -271,11 +278,11 @@ impl Pace {
     }
 
     /// The load under which a region is lost.
-    fn losing(self, regions: usize) -> Load {
+    fn failover(self, regions: usize) -> Load {
         self.load(Kind::Put, Level::Strong, vec![1; regions], KEYS)
     }
 
-    /// The load behind the memory of many keys: the keys are written, then read in every region.
+    /// The load for the memory and disk targets. It reads every key in every region.
     fn long(self, regions: usize) -> Series {
         let all = self.load(
             Kind::Get,
@@ -291,7 +298,7 @@ impl Pace {
         Series { name: MEMORY, load }
     }
 
-    /// The loads without any delay.
+    /// The loads for a cluster without delay.
     fn near(self, regions: usize) -> Vec<Series> {
         let local = |name, kind, clients| Series {
             name,
@@ -305,7 +312,7 @@ impl Pace {
     }
 }
 
-/// So many clients over the regions, as even as can be.
+/// Divides clients among the regions as evenly as possible.
 fn spread(clients: usize, regions: usize) -> Vec<usize> {
     let more = clients % regions;
     (0..regions)
@@ -313,19 +320,19 @@ fn spread(clients: usize, regions: usize) -> Vec<usize> {
         .collect()
 }
 
-/// What the bars are judged by.
+/// The measurements for the targets, and the verdicts.
 #[derive(Debug, Default)]
 pub struct Measured {
     /// Every load on every database.
     pub runs: Vec<Run>,
     /// Every region that was lost.
     pub losses: Vec<Loss>,
-    /// What came of the bars.
+    /// The targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
-/// Measures everything that the bars need, and tells what was measured. Hansa is measured whether it is among the
-/// databases or not: the bars are its own. With `long`, what takes minutes is measured as well.
+/// Runs all loads that the targets need, and calls `progress` after each. The targets are Hansa's, so Hansa is measured
+/// even if `databases` omits it. `long` adds the loads that take minutes.
 ///
 /// # Errors
 /// As [`Bench::start`], [`Bench::measure`] and [`Bench::lose`].
@@ -333,8 +340,21 @@ pub async fn run(
     (setup, pace, long): (&Setup, Pace, bool),
     databases: &[Database],
     generator: &Handle,
-    mut told: impl FnMut(&str, Database),
+    progress: impl FnMut(&str, Database),
 ) -> Result<Measured> {
+    let results = run_with_drivers(setup, pace, long, databases, generator, progress).await?;
+    Ok(results.0)
+}
+
+/// Like [`run`], and also returns the CPU time of Hansa's driver threads under each load.
+pub(crate) async fn run_with_drivers(
+    setup: &Setup,
+    pace: Pace,
+    long: bool,
+    databases: &[Database],
+    generator: &Handle,
+    progress: impl FnMut(&str, Database),
+) -> Result<(Measured, Vec<DriverCpu>)> {
     let mut near = setup.clone();
     let regions = setup.layout.regions;
     near.round_trips = (0..regions)
@@ -342,64 +362,77 @@ pub async fn run(
         .collect();
     let mut order = vec![Database::Hansa];
     order.extend(databases.iter().filter(|it| **it != Database::Hansa));
-    let mut measured = Measured::default();
+    let mut recorder = Recorder {
+        measured: Measured::default(),
+        driver_cpu: Vec::new(),
+        progress,
+    };
     for database in &order {
         let bench = Bench::start(*database, setup, generator).await?;
-        let loses = regions >= LOSING_FROM && *database != Database::Redis;
-        let losing = loses.then(|| pace.losing(regions));
-        measured
-            .on(bench, pace.far(regions), losing, &mut told)
+        let fails_over = regions >= FAILOVER_REGIONS_MIN && *database != Database::Redis;
+        let failover = fails_over.then(|| pace.failover(regions));
+        recorder
+            .measure_and_stop(bench, pace.far(regions), failover)
             .await?;
     }
     for database in &order {
         let bench = Bench::start(*database, &near, generator).await?;
-        measured
-            .on(bench, pace.near(regions), None, &mut told)
+        recorder
+            .measure_and_stop(bench, pace.near(regions), None)
             .await?;
     }
     if long {
         let bench = Bench::start(Database::Hansa, &near, generator).await?;
-        measured
-            .on(bench, vec![pace.long(regions)], None, &mut told)
+        recorder
+            .measure_and_stop(bench, vec![pace.long(regions)], None)
             .await?;
     }
+    let mut measured = recorder.measured;
     measured.bars = judge(setup, &measured.runs);
     measured.bars.extend(gaps::bars(&measured.losses));
-    Ok(measured)
+    Ok((measured, recorder.driver_cpu))
 }
 
-impl Measured {
-    /// Measures loads on one cluster, then what its loss of a region costs under the other one, and ends it.
-    async fn on(
+/// Collects the results of the loads, and reports each finished load to `progress`.
+struct Recorder<P> {
+    measured: Measured,
+    driver_cpu: Vec<DriverCpu>,
+    progress: P,
+}
+
+impl<P: FnMut(&str, Database)> Recorder<P> {
+    /// Stops the cluster even if a measurement fails, and returns the first error.
+    async fn measure_and_stop(
         &mut self,
         mut bench: Bench,
         series: Vec<Series>,
-        losing: Option<Load>,
-        told: &mut impl FnMut(&str, Database),
+        failover: Option<Load>,
     ) -> Result<()> {
-        let done = self.all_of(&mut bench, series, losing, told).await;
+        let measured = self.measure(&mut bench, series, failover).await;
         let stopped = bench.stop().await;
-        // The first error is the one to tell.
-        done.and(stopped)
+        measured.and(stopped)
     }
 
-    async fn all_of(
+    /// Measures each load of `series`, and then the loss of a region under the `failover` load.
+    async fn measure(
         &mut self,
         bench: &mut Bench,
         series: Vec<Series>,
-        losing: Option<Load>,
-        told: &mut impl FnMut(&str, Database),
+        failover: Option<Load>,
     ) -> Result<()> {
         for series in &series {
-            let run = bench.measure(series.name, &series.load).await?;
-            told(series.name, run.target);
-            self.runs.push(run);
+            let (run, driver_cpu) = bench
+                .measure_with_drivers(series.name, &series.load)
+                .await?;
+            (self.progress)(series.name, run.target);
+            self.measured.runs.push(run);
+            self.driver_cpu.extend(driver_cpu);
         }
-        let Some(load) = losing else { return Ok(()) };
+        let Some(load) = failover else { return Ok(()) };
         for fault in Fault::ALL {
             let loss = bench.lose(fault, &load).await?;
-            told(&format!("a region {}", fault.name()), loss.target);
-            self.losses.push(loss);
+            (self.progress)(&format!("a region {}", fault.name()), loss.target);
+            self.measured.losses.push(loss);
         }
         Ok(())
     }
@@ -417,24 +450,20 @@ pub fn series_of(runs: &[Run]) -> Vec<&str> {
     names
 }
 
-/// The bars that these runs decide.
+/// The run of a database under the named load.
+fn find<'a>(runs: &'a [Run], database: Database, series: &str) -> Option<&'a Run> {
+    runs.iter()
+        .find(|run| run.target == database && run.series == series)
+}
+
+/// The targets that these runs decide, with their verdicts.
 #[must_use]
 pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
-    let of = |database, series: &str| {
-        let mut runs = runs.iter();
-        runs.find(|run| run.target == database && run.series == series)
-    };
-    let hansa = |series| of(Database::Hansa, series);
+    let hansa = |series| find(runs, Database::Hansa, series);
     let sync = |series| hansa(series).map(|run| run.sync_p50_ms);
     let mut bars = far_bars(setup, hansa);
     let local_get = hansa(LOCAL_GET_1).and_then(|run| run.row(Kind::Get, ALL_REGIONS)?.p50_ms);
     let cpu = |series| hansa(series).and_then(|run| run.server_cpu_us_per_op);
-    let puts = |database| {
-        let run = of(database, LOCAL_PUT_256);
-        run.and_then(|run| Some(run.row(Kind::Put, ALL_REGIONS)?.per_second))
-    };
-    let ratio = puts(Database::Hansa).zip(puts(Database::Etcd));
-    let ratio = ratio.map(|(ours, theirs)| ours / theirs.max(1e-9));
     let local = [
         (
             LOCAL_GET_1,
@@ -452,7 +481,7 @@ pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
             LOCAL_PUT_256,
             "throughput",
             Threshold::at_least(LOCAL_PUTS, "/s"),
-            puts(Database::Hansa),
+            hansa(LOCAL_PUT_256).and_then(puts_per_second),
         ),
         (
             LOCAL_PUT_256,
@@ -460,20 +489,13 @@ pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
             Threshold::at_most(LOCAL_PUT_CPU_US, "us/op"),
             cpu(LOCAL_PUT_256),
         ),
-        (
-            LOCAL_PUT_256,
-            "throughput for each put of etcd (--target hansa,etcd)",
-            Threshold::at_least(PUTS_PER_ETCD, TIMES),
-            ratio,
-        ),
     ];
     for (series, what, bound, measured) in local {
         let name = format!("{series}: {what}");
-        // What compares needs both runs.
-        let sync = sync(series).filter(|_| bound.unit != TIMES || measured.is_some());
-        bars.push(Bar::new(name, bound, measured, sync));
+        bars.push(Bar::new(name, bound, measured, sync(series)));
     }
-    bars.extend(hansa(MEMORY).into_iter().flat_map(keeping_bars));
+    bars.extend(etcd_bars(setup, runs));
+    bars.extend(hansa(MEMORY).into_iter().flat_map(footprint_bars));
     let ours = runs.iter().filter(|run| run.target == Database::Hansa);
     let rows = ours.flat_map(|run| &run.rows);
     let failed: u64 = rows
@@ -490,15 +512,74 @@ pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
     bars
 }
 
-/// What the nodes with the most memory and the most on disk need after every key was read in every region.
-fn keeping_bars(run: &Run) -> [Bar; 2] {
+fn puts_per_second(run: &Run) -> Option<f64> {
+    Some(run.row(Kind::Put, ALL_REGIONS)?.per_second)
+}
+
+/// The targets that are ratios to etcd under the same load.
+fn etcd_bars(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
+    type Figure<'a> = &'a dyn Fn(&Run) -> Option<f64>;
+    let mut bars = Vec::new();
+    let mut compare =
+        |series: &str, what: &str, threshold: Threshold, ours: Figure<'_>, theirs: Figure<'_>| {
+            let etcd = find(runs, Database::Etcd, series).and_then(theirs);
+            let etcd = etcd.filter(|figure| *figure > 0.0);
+            // Without a figure for etcd, the target is undecided instead of missed.
+            let hansa = find(runs, Database::Hansa, series).filter(|_| etcd.is_some());
+            bars.push(Bar::new(
+                format!("{series}: {what} (--target hansa,etcd)"),
+                threshold,
+                hansa.and_then(ours).zip(etcd).map(|(a, b)| a / b),
+                hansa.map(|run| run.sync_p50_ms),
+            ));
+        };
+
+    compare(
+        LOCAL_PUT_256,
+        "throughput for each put of etcd",
+        Threshold::at_least(PUTS_PER_ETCD, TIMES),
+        &puts_per_second,
+        &puts_per_second,
+    );
+
+    let cpu = |run: &Run| run.server_cpu_us_per_op;
+    for series in [LOCAL_PUT_256, PUT] {
+        let threshold = Threshold::at_most(PUT_CPU_PER_ETCD, TIMES);
+        compare(series, "server CPU relative to etcd", threshold, &cpu, &cpu);
+    }
+
+    let (spec, regions) = (setup.spec(), setup.layout.regions);
+    let over_link = |run: &Run, region: usize| -> Option<f64> {
+        let p50 = run.row(Kind::Put, &spec.region_name(region))?.p50_ms?;
+        Some(p50 - setup.limit(region).as_secs_f64() * 1000.0)
+    };
+    // Every other region of etcd adds a round trip to the leader, so the leader's region has the lowest figure.
+    let at_leader = |run: &Run| {
+        let figures = (0..regions).filter_map(|region| over_link(run, region));
+        figures.reduce(f64::min)
+    };
+    for region in 0..regions {
+        let name = spec.region_name(region);
+        compare(
+            PUT,
+            &format!("p50 over the link in {name}, relative to etcd in its leader's region"),
+            Threshold::at_most(PUT_OVER_PER_ETCD, TIMES),
+            &|run: &Run| over_link(run, region),
+            &at_leader,
+        );
+    }
+    bars
+}
+
+/// The targets for the largest node's memory and disk usage, after every key was read in every region.
+fn footprint_bars(run: &Run) -> [Bar; 2] {
     let row = run.row(Kind::Get, ALL_REGIONS);
     let read = row.map_or(0, |row| row.count);
     let all = MEMORY_KEYS * run.clients.len() as u64;
     let bar = |what, nodes: &[u64], bound| {
         let most = nodes.iter().max().map(|bytes| *bytes as f64 / 1e6);
         let name = format!("{MEMORY}: {what} of a node");
-        // How fast the disk is has no part in it.
+        // The speed of the disk does not affect these targets.
         let mut bar = Bar::new(name, Threshold::at_most(bound, "MB"), most, None);
         if read < all {
             bar.verdict = Verdict::Undecided {
@@ -513,7 +594,7 @@ fn keeping_bars(run: &Run) -> [Bar; 2] {
     ]
 }
 
-/// Those behind links with delay.
+/// The latency targets of strong operations over delayed links.
 fn far_bars<'a>(setup: &Setup, hansa: impl Fn(&'static str) -> Option<&'a Run>) -> Vec<Bar> {
     let mut bars = Vec::new();
     let spec = setup.spec();
@@ -575,9 +656,9 @@ mod tests {
     #[test]
     fn a_bar_is_the_limit_of_its_region_and_what_is_allowed_over_it() {
         let gets = vec![
-            row(Kind::Get, "us-east", 92.5, 1.0),
-            row(Kind::Get, "eu-central", 93.5, 1.0),
-            row(Kind::Get, "ap-northeast", 153.0, 1.0),
+            row(Kind::Get, "us-east", 91.5, 1.0),
+            row(Kind::Get, "eu-central", 92.5, 1.0),
+            row(Kind::Get, "ap-northeast", 152.0, 1.0),
         ];
         let bars = judge(&setup(), &[run(Database::Hansa, GET, gets)]);
         let of = |region| by(&found(&bars, &format!("strong get: p50 in {region}")).verdict);
@@ -610,7 +691,57 @@ mod tests {
             "{undecided:?}"
         );
         let both = judge(&setup(), &[ours, puts(Database::Etcd, 9_000.0)]);
-        assert_eq!(by(&found(&both, ratio).verdict), (true, 50));
+        assert_eq!(by(&found(&both, ratio).verdict), (false, 100));
+    }
+
+    #[test]
+    fn cpu_time_per_put_is_compared_with_etcd_under_the_same_load() {
+        let with_cpu = |target, series: &str, cpu| Run {
+            server_cpu_us_per_op: Some(cpu),
+            ..run(target, series, Vec::new())
+        };
+        let runs = [
+            with_cpu(Database::Hansa, LOCAL_PUT_256, 50.0),
+            with_cpu(Database::Etcd, LOCAL_PUT_256, 250.0),
+            with_cpu(Database::Hansa, PUT, 1000.0),
+            with_cpu(Database::Etcd, PUT, 2000.0),
+        ];
+        let bars = judge(&setup(), &runs);
+        let of = |series: &str| {
+            let name = format!("{series}: server CPU relative to etcd (--target hansa,etcd)");
+            by(&found(&bars, &name).verdict)
+        };
+        assert_eq!(of(LOCAL_PUT_256), (true, 5));
+        assert_eq!(of(PUT), (false, 25));
+    }
+
+    #[test]
+    fn strong_puts_in_every_region_are_compared_with_etcd_at_its_leader() {
+        let hansa = vec![
+            row(Kind::Put, "us-east", 92.0, 1.0),
+            row(Kind::Put, "eu-central", 96.0, 1.0),
+        ];
+        let etcd = vec![
+            row(Kind::Put, "us-east", 304.0, 1.0),
+            row(Kind::Put, "eu-central", 374.0, 1.0),
+            row(Kind::Put, "ap-northeast", 154.0, 1.0),
+        ];
+        let runs = [
+            run(Database::Hansa, PUT, hansa),
+            run(Database::Etcd, PUT, etcd),
+        ];
+        let verdict = |runs: &[Run], region: &str| {
+            let prefix = format!("strong put: p50 over the link in {region},");
+            let mut bars = judge(&setup(), runs).into_iter();
+            bars.find(|bar| bar.name.starts_with(&prefix))
+                .unwrap()
+                .verdict
+        };
+        assert_eq!(by(&verdict(&runs, "us-east")), (true, 50));
+        assert_eq!(by(&verdict(&runs, "eu-central")), (false, 50));
+        assert_eq!(verdict(&runs, "ap-northeast"), Verdict::Missed { by: None });
+        let alone = verdict(&runs[..1], "us-east");
+        assert!(matches!(alone, Verdict::Undecided { .. }), "{alone:?}");
     }
 
     #[test]
@@ -654,18 +785,18 @@ mod tests {
         passed.resident_bytes = vec![150_000_000, 199_000_000, 160_000_000];
         passed.disk_bytes = vec![150_000_000, 250_000_000, 160_000_000];
         passed.sync_p50_ms = 4.0;
-        let [memory, disk] = keeping_bars(&passed);
+        let [memory, disk] = footprint_bars(&passed);
         assert_eq!(by(&memory.verdict), (true, 100));
         assert_eq!(by(&disk.verdict), (false, 5000));
         passed.resident_bytes[0] = 201_000_000;
         assert_eq!(
-            by(&keeping_bars(&passed)[0].verdict),
+            by(&footprint_bars(&passed)[0].verdict),
             (false, 100),
             "no disk explains that"
         );
         all.count -= 1;
         passed.rows = vec![all];
-        let [short, _] = keeping_bars(&passed).map(|bar| bar.verdict);
+        let [short, _] = footprint_bars(&passed).map(|bar| bar.verdict);
         assert!(matches!(short, Verdict::Undecided { .. }), "{short:?}");
         assert!(
             judge(&setup(), &[]).iter().all(|bar| bar.unit != "MB"),
@@ -685,14 +816,14 @@ mod tests {
 
     #[test]
     fn json_has_the_shape_that_is_documented() {
-        let gets = vec![row(Kind::Get, "us-east", 92.5, 1.0)];
+        let gets = vec![row(Kind::Get, "us-east", 91.5, 1.0)];
         let run = run(Database::Hansa, GET, gets);
         let bars = judge(&setup(), std::slice::from_ref(&run));
         let json = serde_json::to_value(&run).unwrap();
         assert_eq!(json["target"], "hansa");
         assert_eq!(json["schedule"], "closed");
         assert_eq!(json["rows"][0]["operation"], "get");
-        assert_eq!(json["rows"][0]["p50_ms"], 92.5);
+        assert_eq!(json["rows"][0]["p50_ms"], 91.5);
         assert!(json["rows"][0]["p999_ms"].is_null());
         let bar = serde_json::to_value(&bars[0]).unwrap();
         assert_eq!(bar["verdict"], "met");

@@ -91,7 +91,7 @@ impl Bench {
         load::fill(load, &self.connections, &self.generator).await?;
         self.peer.settle().await?;
         self.peer.lose(CUT, Fault::BlackHoled).await?;
-        let measured = load::measure(load, &self.connections, &self.generator, || (0.0, 0.0));
+        let measured = load::measure(load, &self.connections, &self.generator, &[]);
         let run = Run::of(
             self.database,
             "cut",

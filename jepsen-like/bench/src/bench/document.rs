@@ -7,6 +7,7 @@ use std::process::Command;
 use serde::Serialize;
 
 use super::bars::Bar;
+use super::driver_cpu::DriverCpu;
 use super::gaps::Loss;
 use super::sweep::Series;
 use super::{Database, Run, Setup};
@@ -14,27 +15,45 @@ use super::{Database, Run, Setup};
 /// The version of the format. Fields are added, never changed.
 pub(super) const VERSION: u32 = 1;
 
-/// All that was measured.
+/// The JSON output of `bench`: the fields of a [`Document`], and the fields that were added after its release.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Results {
+    #[serde(flatten)]
+    pub(crate) document: Document,
+    /// One entry for each run of Hansa, in the order of the runs.
+    pub(crate) driver_cpu: Vec<DriverCpu>,
+}
+
+impl Results {
+    pub(crate) fn new(facts: Facts) -> Results {
+        Results {
+            document: Document::new(facts),
+            driver_cpu: Vec::new(),
+        }
+    }
+}
+
+/// The results of a benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the programs.
     pub facts: Facts,
     /// Every load on every database.
     pub runs: Vec<Run>,
-    /// What was to come of them; none without `--bars`.
+    /// The performance targets and their verdicts. Empty without `--bars`.
     pub bars: Vec<Bar>,
     /// Regions that were lost under load.
     pub losses: Vec<Loss>,
-    /// How costs grow, where a dimension was varied.
+    /// The results at each size, with `--series`.
     pub series: Option<Series>,
-    /// Bars that need another run, by name.
+    /// The names of the targets that need another run.
     pub bars_not_decided: Vec<&'static str>,
 }
 
 impl Document {
-    /// One without any run.
+    /// A document without results.
     #[must_use]
     pub fn new(facts: Facts) -> Document {
         Document {
@@ -49,27 +68,27 @@ impl Document {
     }
 }
 
-/// Where it was measured, and what. What can not be had is empty or zero.
+/// The machine and the programs of a benchmark. A value that is not available is empty or zero.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Facts {
-    /// The command that measured it.
+    /// The benchmark's command line.
     pub command: String,
-    /// Processors that may be used.
+    /// The number of available CPU cores.
     pub processors: usize,
-    /// What they are called.
+    /// The CPU model.
     pub processor: String,
     /// Memory of the machine, bytes.
     pub memory_bytes: u64,
     /// The operating system.
     pub system: String,
-    /// Processes that ran or waited for a processor or a disk in the minute before, in the mean.
+    /// The system's load average in the minute before the benchmark.
     pub load_before: f64,
-    /// By database.
+    /// The version of each database.
     pub versions: BTreeMap<&'static str, String>,
 }
 
 impl Facts {
-    /// What there is to say of the machine, before anything is measured.
+    /// Describes the machine. Call this before the benchmark starts.
     pub(super) fn of_machine(command: String) -> Facts {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         Facts {
@@ -83,7 +102,7 @@ impl Facts {
         }
     }
 
-    /// What there is to say before anything is measured on these databases.
+    /// Describes the machine and these databases. Call this before the benchmark starts.
     #[must_use]
     pub fn gather(command: String, databases: &[Database], setup: &Setup) -> Facts {
         let versions = databases.iter().filter_map(|database| {
@@ -104,7 +123,7 @@ pub(super) fn version_of(program: &Path) -> Option<String> {
     said.lines().next().map(|line| line.trim().to_owned())
 }
 
-/// What stands behind a name and a colon.
+/// The value in the first line of the form `name: value`.
 fn field(text: &str, name: &str) -> Option<String> {
     let mut pairs = text.lines().filter_map(|line| line.split_once(':'));
     let found = pairs.find(|(key, _)| key.trim() == name);
@@ -117,7 +136,7 @@ fn memory(meminfo: &str) -> Option<u64> {
     Some(kibibytes * 1024)
 }
 
-/// The mean of the last minute.
+/// The load average of the last minute.
 fn load(loadavg: &str) -> Option<f64> {
     loadavg.split_whitespace().next()?.parse().ok()
 }

@@ -14,6 +14,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::figures::{Tally, Window};
 use super::keys::{self, KEYS_MAX, Keys, Place, Share};
+use super::machine::CpuTimes;
 use super::mix::{Kind, Mix, Weighted};
 use super::peer::{Connection, DEADLINE, LoadClient, LoadRequest, Peer, Setup};
 use super::schedule::{Dispatcher, DueQueue, Schedule};
@@ -134,19 +135,24 @@ impl Load {
     }
 }
 
-/// What a load came to.
+/// The raw results of a load.
 #[derive(Debug)]
 pub(super) struct Measured {
-    /// By region.
+    /// The latencies and counts of each region.
     pub(super) tallies: Vec<Tally>,
-    /// How long operations counted; less than asked for where the keys ran out.
+    /// The length of the measurement. It is shorter than requested if the keys ran out.
     pub(super) seconds: f64,
-    /// Seconds of processors while they counted.
-    pub(super) server_cpu: f64,
-    /// As `server_cpu`.
-    pub(super) generator_cpu: f64,
-    /// Operations that were due and that no client came to begin.
+    /// The CPU time that was used during the measurement.
+    pub(super) cpu: CpuTimes,
+    /// The number of scheduled operations that no client started.
     pub(super) not_begun: u64,
+}
+
+impl Measured {
+    /// The number of operations that finished during the measurement, including failed operations.
+    pub(super) fn operations(&self) -> u64 {
+        self.tallies.iter().map(Tally::ended).sum()
+    }
 }
 
 /// What all clients of a load have in common.
@@ -348,7 +354,7 @@ async fn write_all(
     }
 }
 
-/// Lets the clients ask, on the runtime of the generator.
+/// Runs the clients on the generator's runtime, and measures the CPU time of the processes in `servers`.
 ///
 /// # Errors
 /// When the generator itself fails.
@@ -356,7 +362,7 @@ pub(super) async fn measure(
     load: &Load,
     connections: &[Vec<Connection>],
     generator: &Handle,
-    cpu: impl Fn() -> (f64, f64),
+    servers: &[u32],
 ) -> Result<Measured> {
     let begin = Instant::now();
     let shared = Arc::new(LoadState::new(load, begin));
@@ -382,12 +388,12 @@ pub(super) async fn measure(
     }
     let mut ended = Box::pin(join_all(clients));
     sleep_until(shared.window.begin.into()).await;
-    let (counted, before) = (Instant::now(), cpu());
+    let (counted, before) = (Instant::now(), CpuTimes::read(servers));
     let early = tokio::select! {
         results = &mut ended => Some(results),
         () = sleep_until(shared.window.end.into()) => None,
     };
-    let (seconds, after) = (counted.elapsed().as_secs_f64(), cpu());
+    let (seconds, after) = (counted.elapsed().as_secs_f64(), CpuTimes::read(servers));
     let results = match early {
         Some(results) => results,
         None => tokio::time::timeout(DRAIN + DEADLINE + DEADLINE, ended)
@@ -408,8 +414,7 @@ pub(super) async fn measure(
             .map(|it| it.into_inner().unwrap_or_else(PoisonError::into_inner))
             .collect(),
         seconds,
-        server_cpu: after.0 - before.0,
-        generator_cpu: after.1 - before.1,
+        cpu: after.since(&before),
         not_begun,
     })
 }

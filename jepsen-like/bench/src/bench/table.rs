@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::driver_cpu::DriverCpu;
 use super::gaps::Loss;
 use super::sweep::Series;
 use super::{GENERATOR_BUSY_MAX, Row, Run, repair};
@@ -66,7 +67,31 @@ pub fn side_by_side(runs: &[&Run]) -> String {
     out
 }
 
-/// A table of what it cost to lose a region; nothing where none was.
+/// A table of the driver threads' CPU time under each load. Empty if Hansa was not measured.
+pub(crate) fn driver_cpu(loads: &[DriverCpu]) -> String {
+    let Some(width) = loads.iter().map(|load| load.series.len()).max() else {
+        return String::new();
+    };
+    let mut out = format!(
+        "hansa: CPU time of the driver threads, per operation of the whole cluster\n\
+         {:<width$} {:>18} {:>14} {:>20}\n",
+        "load", "all drivers us/op", "busiest us/op", "busiest % of a core"
+    );
+    let figure = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |it| format!("{it:.1}"));
+    for load in loads {
+        let _ = writeln!(
+            out,
+            "{:<width$} {:>18} {:>14} {:>20}",
+            load.series,
+            figure(load.us_per_op),
+            figure(load.busiest_us_per_op),
+            figure(load.busiest_utilization.map(|it| it * 100.0)),
+        );
+    }
+    out
+}
+
+/// A table of the pauses after the loss of a region. Empty if no region was lost.
 #[must_use]
 pub fn losses(losses: &[Loss]) -> String {
     let mut out = String::new();

@@ -13,20 +13,21 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::bench::bars::{self, Bar, NOT_DECIDED, Pace, Verdict};
-use crate::bench::document::{Document, Facts};
+use crate::bench::document::{Facts, Results};
+use crate::bench::driver_cpu::DriverCpu;
 use crate::bench::keys::Share;
 use crate::bench::mix::{self, Mix, Weighted};
 use crate::bench::sweep::{
     Dimension, NODES_PER_REGION_MAX, NotMeasured, Point, REGIONS_MAX, Series, Sweep,
 };
 use crate::bench::{self, Bench, Database, Load, Run, Setup, VALUE_BYTES_MAX, table};
-use crate::report;
+use crate::report::{self, chart};
 
 /// Longest load, seconds.
 const SECONDS_MAX: u64 = 24 * 3600;
 /// Longest round trip, milliseconds.
 const ROUND_TRIP_MAX_MS: f64 = 10_000.0;
-/// The skew of YCSB's workloads where nothing else is said.
+/// The default skew of the YCSB workloads.
 const YCSB_SKEW: f64 = 0.99;
 
 /// Options of `bench`.
@@ -105,37 +106,48 @@ pub struct BenchArgs {
     /// Write an HTML report with tables, percentile curves, performance targets and resource use to this file.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
+    /// Write an SVG chart of strong get and put latency in each region to this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "series")]
+    chart: Option<PathBuf>,
 }
 
-/// Measures, prints, and says whether no bar was missed; without `--bars` there is none.
+/// Runs the benchmark and prints the results. Returns false if a target of `--bars` was missed.
 ///
 /// # Errors
-/// When an option is wrong, or a cluster can not be started or ends under load.
+/// When an option is invalid, a cluster cannot be started or fails under load, or a file cannot be written.
 pub fn bench(args: &BenchArgs) -> Result<bool> {
     let setup = args.setup()?;
+    args.check_chart()?;
     let facts = Facts::gather(command(), &args.target, &setup);
-    let document = run_measurement(|generator| async move {
-        let mut document = Document::new(facts);
+    let results = run_measurement(|generator| async move {
+        let mut results = Results::new(facts);
         match (&args.series, args.bars) {
-            (Some(sweep), _) => args.on_series(sweep, &generator, &mut document).await?,
-            (None, true) => args.on_bars(&setup, &generator, &mut document).await?,
-            (None, false) => document.runs = args.on_load(&setup, &generator).await?,
+            (Some(sweep), _) => args.on_series(sweep, &generator, &mut results).await?,
+            (None, true) => args.on_bars(&setup, &generator, &mut results).await?,
+            (None, false) => args.on_load(&setup, &generator, &mut results).await?,
         }
-        Ok(document)
+        Ok(results)
     })?;
-    if let Some(path) = &args.report {
-        report::write(&document, path)?;
-    }
+    // The JSON comes first, so that the results survive a file that cannot be written.
+    let json = serde_json::to_string(&results)?;
     if args.json {
-        println!("{}", serde_json::to_string(&document)?);
+        println!("{json}");
     }
-    Ok(none_missed(&document.bars))
+    if let Some(path) = &args.report {
+        let page = report::render_with_drivers(&results.document, &results.driver_cpu);
+        report::save(&page, path)?;
+    }
+    if let Some(path) = &args.chart {
+        report::save(&chart::render(&json)?, path)?;
+    }
+    Ok(none_missed(&results.document.bars))
 }
 
-/// Runs what measures: it gets the threads that are to make its load. Ctrl-C ends it, and every process that it started.
+/// Runs a measurement, and passes it the load generator's runtime. Ctrl-C cancels the measurement and stops every
+/// process that it started.
 ///
 /// # Errors
-/// Its own, and when it was interrupted.
+/// When the measurement fails or is interrupted.
 pub(super) fn run_measurement<T, W>(measurement: impl FnOnce(Handle) -> W) -> Result<T>
 where
     W: Future<Output = Result<T>>,
@@ -146,25 +158,25 @@ where
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = work => outcome,
-            // What is dropped here ends its processes.
+            // Dropping the measurement stops its processes.
             _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
         }
     });
-    // Its threads must not outlive what they talk to; what they still wait for is of no use.
+    // The servers have stopped, so there is no reason to wait for the generator's tasks.
     generator.shutdown_background();
     outcome
 }
 
-/// Whether all bars hold, as far as they are decided.
+/// Whether no target was missed. Undecided targets do not count.
 pub(super) fn none_missed(bars: &[Bar]) -> bool {
     let missed = |bar: &Bar| matches!(bar.verdict, Verdict::Missed { .. });
     !bars.iter().any(missed)
 }
 
-/// Prints what was measured, as one JSON object or as text, and says whether no bar was missed.
+/// Prints the results as one JSON object or as text. Returns false if a target was missed.
 ///
 /// # Errors
-/// When it can not be written as JSON.
+/// When the results cannot be serialized.
 pub(super) fn say(json: bool, document: &impl Serialize, text: &str, bars: &[Bar]) -> Result<bool> {
     if json {
         println!("{}", serde_json::to_string(document)?);
@@ -206,28 +218,28 @@ pub(super) fn command() -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// One load on a cluster of its own; `None` where there was no time for it.
-async fn one(
+/// Measures one load on a new cluster. Returns `None` if the load did not finish by `until`.
+async fn measure_on_new_cluster(
     database: Database,
     name: &str,
     setup: &Setup,
     load: &Load,
     generator: &Handle,
     until: Instant,
-) -> Result<Option<Run>> {
+) -> Result<Option<(Run, Option<DriverCpu>)>> {
     if Instant::now() >= until {
         return Ok(None);
     }
     let mut bench = Bench::start(database, setup, generator).await?;
-    let measured = timeout_at(until, bench.measure(name, load)).await;
+    let measured = timeout_at(until, bench.measure_with_drivers(name, load)).await;
     let stopped = bench.stop().await;
     let Ok(measured) = measured else {
-        // What was cut off in the middle may end as it likes.
+        // A cluster whose load was cancelled does not have to stop cleanly.
         return Ok(None);
     };
-    let run = measured?;
+    let measured = measured?;
     stopped?;
-    Ok(Some(run))
+    Ok(Some(measured))
 }
 
 impl BenchArgs {
@@ -288,7 +300,7 @@ impl BenchArgs {
         }
     }
 
-    /// Whether a load can be measured on each database, before anything is started.
+    /// Checks that each database supports the load, before any cluster is started.
     fn check(&self, setup: &Setup, load: &Load) -> Result<()> {
         load.check(setup.layout.regions)?;
         for database in &self.target {
@@ -300,22 +312,53 @@ impl BenchArgs {
         Ok(())
     }
 
-    /// One load on each database.
-    async fn on_load(&self, setup: &Setup, generator: &Handle) -> Result<Vec<Run>> {
-        let load = self.load();
-        self.check(setup, &load)?;
-        let mut runs = Vec::new();
-        for database in &self.target {
-            let far = Instant::now() + Duration::from_secs(2 * SECONDS_MAX);
-            let run = one(*database, "load", setup, &load, generator, far).await?;
-            runs.extend(run);
-        }
-        let all: Vec<&Run> = runs.iter().collect();
-        self.say(&table::side_by_side(&all));
-        Ok(runs)
+    /// Rejects `--chart` before the benchmark starts if there will be nothing to draw.
+    fn check_chart(&self) -> Result<()> {
+        let drawable = self.levels.has(Level::Strong)
+            && chart::OPERATIONS.iter().any(|it| self.mix.kinds.has(*it))
+            && chart::DATABASES.iter().any(|it| self.target.contains(it));
+        ensure!(
+            self.chart.is_none() || self.bars || drawable,
+            "--chart needs strong gets or puts of hansa or etcd: add --bars, or --levels strong with get or put in --mix"
+        );
+        Ok(())
     }
 
-    /// The same with one thing at another size.
+    /// Measures one load on each database.
+    async fn on_load(
+        &self,
+        setup: &Setup,
+        generator: &Handle,
+        results: &mut Results,
+    ) -> Result<()> {
+        let load = self.load();
+        self.check(setup, &load)?;
+        for database in &self.target {
+            let until = Instant::now() + Duration::from_secs(2 * SECONDS_MAX);
+            let measured =
+                measure_on_new_cluster(*database, "load", setup, &load, generator, until).await?;
+            if let Some((run, driver_cpu)) = measured {
+                results.document.runs.push(run);
+                results.driver_cpu.extend(driver_cpu);
+            }
+        }
+        self.print_runs(results);
+        Ok(())
+    }
+
+    /// Prints a table for each load, and the CPU time of the driver threads.
+    fn print_runs(&self, results: &Results) {
+        let runs = &results.document.runs;
+        for series in bars::series_of(runs) {
+            let same = runs.iter().filter(|run| run.series == series);
+            self.say(&table::side_by_side(&same.collect::<Vec<_>>()));
+        }
+        if !results.driver_cpu.is_empty() {
+            self.say(&table::driver_cpu(&results.driver_cpu));
+        }
+    }
+
+    /// These options with a different value for one parameter.
     fn at(&self, dimension: Dimension, value: u64) -> BenchArgs {
         let mut args = self.clone();
         match dimension {
@@ -327,12 +370,12 @@ impl BenchArgs {
         args
     }
 
-    /// One load at several sizes, each on each database.
+    /// Measures one load at several sizes on each database.
     async fn on_series(
         &self,
         sweep: &Sweep,
         generator: &Handle,
-        document: &mut Document,
+        results: &mut Results,
     ) -> Result<()> {
         let mut plan = Vec::new();
         for value in &sweep.values {
@@ -351,12 +394,12 @@ impl BenchArgs {
         let until = Instant::now() + Duration::from_secs(self.within);
         for (value, target, setup, load) in plan {
             let name = sweep.load_name(value);
-            let run = one(target, &name, &setup, &load, generator, until).await?;
-            match run {
-                Some(run) => {
+            match measure_on_new_cluster(target, &name, &setup, &load, generator, until).await? {
+                Some((run, driver_cpu)) => {
                     eprintln!("measured: {name} of {}", target.name());
                     series.points.push(Point::of(value, &run));
-                    document.runs.push(run);
+                    results.document.runs.push(run);
+                    results.driver_cpu.extend(driver_cpu);
                 }
                 None => series.not_measured.push(NotMeasured {
                     value,
@@ -365,21 +408,18 @@ impl BenchArgs {
                 }),
             }
         }
-        for series in bars::series_of(&document.runs) {
-            let same = document.runs.iter().filter(|run| run.series == series);
-            self.say(&table::side_by_side(&same.collect::<Vec<_>>()));
-        }
+        self.print_runs(results);
         self.say(&table::growth(&series));
-        document.series = Some(series);
+        results.document.series = Some(series);
         Ok(())
     }
 
-    /// The series of loads that decide bars, on each database.
+    /// Measures the loads of the performance targets on each database.
     async fn on_bars(
         &self,
         setup: &Setup,
         generator: &Handle,
-        document: &mut Document,
+        results: &mut Results,
     ) -> Result<()> {
         self.check(setup, &self.load())?;
         let pace = Pace {
@@ -387,15 +427,22 @@ impl BenchArgs {
             warm_up: Duration::from_secs(self.warm_up),
             seed: self.seed,
         };
-        let told = |what: &str, database: Database| {
+        let progress = |what: &str, database: Database| {
             eprintln!("measured: {what} of {}", database.name());
         };
-        let what = (setup, pace, self.bars_long);
-        let measured = bars::run(what, &self.target, generator, told).await?;
-        for series in bars::series_of(&measured.runs) {
-            let same = measured.runs.iter().filter(|run| run.series == series);
-            self.say(&table::side_by_side(&same.collect::<Vec<_>>()));
-        }
+        let (measured, driver_cpu) = bars::run_with_drivers(
+            setup,
+            pace,
+            self.bars_long,
+            &self.target,
+            generator,
+            progress,
+        )
+        .await?;
+        results.document.runs = measured.runs;
+        results.driver_cpu = driver_cpu;
+        self.print_runs(results);
+        let document = &mut results.document;
         self.say(&table::losses(&measured.losses));
         for bar in &measured.bars {
             self.say(&bar.line());
@@ -406,7 +453,6 @@ impl BenchArgs {
         for other in &document.bars_not_decided {
             self.say(&format!("not decided by this run: {other}"));
         }
-        document.runs = measured.runs;
         (document.bars, document.losses) = (measured.bars, measured.losses);
         Ok(())
     }
@@ -460,6 +506,20 @@ mod tests {
         assert_eq!(nodes.layout.nodes(), 9);
         let uneven = parse("--series regions=5 --wan 1,2,3").unwrap();
         assert!(uneven.at(Dimension::Regions, 5).setup().is_err());
+    }
+
+    #[test]
+    fn a_chart_needs_strong_gets_or_puts() {
+        for (options, accepted) in [
+            ("--bars", true),
+            ("--levels strong", true),
+            ("--levels eventual", false),
+            ("--levels strong --mix cas", false),
+            ("--levels strong --target redis", false),
+        ] {
+            let args = parse(&format!("--chart a.svg {options}")).unwrap();
+            assert_eq!(args.check_chart().is_ok(), accepted, "{options}");
+        }
     }
 
     #[test]

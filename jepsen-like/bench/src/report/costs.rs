@@ -1,19 +1,20 @@
-//! The table of resource use: server and generator CPU time per operation, memory, and disk speed.
+//! The tables of resource use: the CPU time of servers, driver threads and the generator, memory, and disk speed.
 
 use hansa_jepsen_cluster::report::escape::{number, short};
 use hansa_jepsen_cluster::report::table::{row, table};
 use hansa_jepsen_cluster::report::words;
 
 use super::{NAME_MAX, none};
+use crate::bench::driver_cpu::DriverCpu;
 use crate::bench::{ALL_REGIONS, Run};
 
-/// Lines of the table, at most.
+/// The maximum number of rows in a table.
 const ROWS_MAX: usize = 240;
 /// The width of a bar, in the units of its view box.
 const BAR: f64 = 140.0;
 
 /// The section.
-pub(super) fn section(runs: &[Run]) -> String {
+pub(super) fn section(runs: &[Run], driver_cpu: &[DriverCpu]) -> String {
     let mut out =
         "<section aria-labelledby=\"costs\"><h2 id=\"costs\">Cost of an operation</h2>".to_owned();
     let rows: Vec<String> = runs
@@ -38,7 +39,33 @@ pub(super) fn section(runs: &[Run]) -> String {
     ];
     let caption = "CPU time of all server processes per operation; the bars compare the databases under the same load";
     out += &table("words", caption, &head, &rows);
-    out + "</section>"
+    out + &drivers(driver_cpu) + "</section>"
+}
+
+/// The table of the driver threads' CPU time. Empty if Hansa was not measured.
+fn drivers(loads: &[DriverCpu]) -> String {
+    if loads.is_empty() {
+        return String::new();
+    }
+    let us = |value: Option<f64>| value.map_or_else(none, |it| format!("{it:.1} \u{b5}s"));
+    let percent = |value: Option<f64>| value.map_or_else(none, |it| format!("{:.0} %", it * 100.0));
+    let line = |load: &DriverCpu| {
+        let cells = [
+            us(load.us_per_op),
+            us(load.busiest_us_per_op),
+            percent(load.busiest_utilization),
+        ];
+        row(&short(&load.series, NAME_MAX), &cells)
+    };
+    let rows: Vec<String> = loads.iter().take(ROWS_MAX).map(line).collect();
+    let head = [
+        "Load",
+        "all drivers",
+        "busiest driver",
+        "busiest driver, share of a core",
+    ];
+    let caption = "CPU time of the driver threads of Hansa, per operation of the whole cluster";
+    table("words", caption, &head, &rows)
 }
 
 fn line(run: &Run, runs: &[Run]) -> String {
@@ -68,7 +95,7 @@ fn line(run: &Run, runs: &[Run]) -> String {
     row(&short(&run.series, NAME_MAX), &cells)
 }
 
-/// A part of the most.
+/// A bar that shows `value` as a fraction of `most`.
 fn bar(class: &str, value: f64, most: f64) -> String {
     if most <= 0.0 {
         return String::new();

@@ -76,6 +76,17 @@ fn a_line_for_each_database_and_region_and_a_verdict_for_each_bar() {
 }
 
 #[test]
+fn the_cpu_time_of_the_drivers_has_a_table() {
+    let document = document(vec![run(Database::Hansa, "<put>", regions(1.0))]);
+    let drivers = [DriverCpu::new("<put>", Some(&[1.0, 2.0]), 100_000, 8.0)];
+    let with_drivers = render_with_drivers(&document, &drivers);
+    assert_eq!(well_formed(&with_drivers), Ok(()));
+    let cells = "<td>30.0 \u{b5}s</td><td>20.0 \u{b5}s</td><td>25 %</td>";
+    assert!(with_drivers.contains(cells));
+    assert!(!page(&document).contains("driver threads"));
+}
+
+#[test]
 fn without_delay_all_regions_are_one_line() {
     let mut near = run(Database::Hansa, "near", regions(0.2));
     near.wan_ms = vec![0.0; 3];
