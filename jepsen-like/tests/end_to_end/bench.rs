@@ -86,6 +86,17 @@ fn an_open_loop_on_three_nodes_keeps_its_rate_and_counts_what_it_costs() {
     ] {
         assert!(run[cost].as_f64().unwrap() > 0.0, "{cost}: {run}");
     }
+    let drivers = &json["driver_cpu"][0];
+    assert_eq!(drivers["series"], run["series"]);
+    let busiest = drivers["busiest_us_per_op"].as_f64().unwrap();
+    assert!(
+        busiest > 0.0 && busiest < drivers["us_per_op"].as_f64().unwrap(),
+        "{drivers}"
+    );
+    assert!(
+        tables.contains("CPU time of the driver threads"),
+        "{tables}"
+    );
     let resident = run["resident_bytes"].as_array().unwrap();
     assert_eq!(resident.len(), 3);
     assert!(resident.iter().all(|it| it.as_u64().unwrap() > 1 << 20));
@@ -146,8 +157,29 @@ fn two_databases_are_measured_side_by_side() {
         println!("not run: etcd is not installed (Debian: apt-get install etcd-server)");
         return;
     }
+    let folder = tempfile::tempdir().unwrap();
+    let [saved, chart, redrawn] =
+        ["saved.json", "chart.svg", "redrawn.svg"].map(|it| folder.path().join(it));
     let words = "--json --target hansa,etcd --wan 5 --mix cas,get --levels strong --keys 300";
-    let (json, tables) = measured(words);
+    let (json, tables) = measured(&format!("{words} --chart {}", chart.display()));
+    assert_eq!(json["driver_cpu"].as_array().unwrap().len(), 1);
+
+    let chart = std::fs::read_to_string(chart).unwrap();
+    assert!(chart.contains("Strong get of etcd in us-east"), "{chart}");
+    std::fs::write(&saved, json.to_string()).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
+    let output = command
+        .args(["bench", "chart"])
+        .args([&saved, &redrawn])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let redrawn = std::fs::read_to_string(redrawn).unwrap();
+    assert!(
+        redrawn.contains("Strong get of etcd in us-east"),
+        "{redrawn}"
+    );
+
     let targets: Vec<&Value> = json["runs"].as_array().unwrap().iter().collect();
     let names: Vec<&Value> = targets.iter().map(|run| &run["target"]).collect();
     assert_eq!(names, ["hansa", "etcd"]);
@@ -287,6 +319,7 @@ fn a_report_is_written_beside_the_tables() {
         "hansa 0.",
         "eventual get: latency by percentile",
         "Disk sync",
+        "busiest driver",
     ] {
         assert!(page.contains(part), "{part}");
     }
@@ -376,11 +409,19 @@ fn changes_are_told_and_replayed() {
 }
 
 #[test]
-fn versions_are_compared_at_each_level() {
-    let json = json_of("bench versions --rounds 1 --time 1", &[support::program()]);
+fn versions_are_compared_at_each_level_and_over_a_delayed_link() {
+    let loads = "eventual-put,session-get,strong-put,delayed-insert,delayed-get";
+    let words = format!("bench versions --rounds 1 --time 1 --loads {loads}");
+    let json = json_of(&words, &[support::program()]);
     let bars = json["bars"].as_array().unwrap();
-    assert_eq!(bars.len(), 6);
+    assert_eq!(bars.len(), 3);
     assert!(bars.iter().all(|it| it["measured"].as_f64().unwrap() > 0.0));
+    // Each load compares its throughput or latency, server CPU and driver CPU.
+    let ratios = json["ratios"].as_array().unwrap();
+    assert_eq!(ratios.len(), 5 * 3);
+    for ratio in ratios {
+        assert!(ratio["now"].as_f64().unwrap() > 0.0, "{ratio}");
+    }
 }
 
 #[test]

@@ -11,14 +11,30 @@ use serde_json::json;
 
 use super::document::Facts;
 use super::peer::Setup;
-use super::turns::{Cluster, Document, Figures, Load, Operation, PATIENCE, ask, in_turns, stop};
+use super::turns::{
+    Action, Cluster, Document, Figures, Load, Operation, PATIENCE, Samples, run_client, stop,
+};
 
 /// The Pipes of a user who asks too much, and what is open on each: as much as a node allows.
 const FULL_PIPES: [usize; 2] = [16, 1024];
 /// The gets of one client of another user, without that one and beside it.
 const MODEST: [&str; 2] = ["get, one client", "get, crowded"];
-/// What both of them ask.
-const GETS: Operation = (REGISTERS, Eventual, false);
+/// The operation of most loads that read.
+const GETS: Operation = Operation {
+    keyspace: REGISTERS,
+    level: Eventual,
+    action: Action::Get,
+};
+/// The operation of the loads that write.
+const PUTS: Operation = Operation {
+    action: Action::Put,
+    ..GETS
+};
+/// Gets of values that are encrypted by data subject.
+const PERSONAL_GETS: Operation = Operation {
+    keyspace: Spec::PERSONAL,
+    ..GETS
+};
 /// The token of the user who asks, and what `sha256sum` makes of it.
 const TOKEN: [&str; 2] = [
     "hansa_bench",
@@ -33,24 +49,24 @@ const ENCRYPTED: usize = 2;
 /// The loads, in groups of those that are compared with each other.
 const LOADS: [&[Load]; 3] = [
     &[
-        ("put, secured", SECURED, REGISTERS, Eventual),
-        ("put", PLAIN, REGISTERS, Eventual),
-        ("put, encrypted", ENCRYPTED, REGISTERS, Eventual),
+        Load::new("put, secured", SECURED, PUTS),
+        Load::new("put", PLAIN, PUTS),
+        Load::new("put, encrypted", ENCRYPTED, PUTS),
     ],
     &[
-        ("get, secured", SECURED, REGISTERS, Eventual),
-        ("get", PLAIN, REGISTERS, Eventual),
+        Load::new("get, secured", SECURED, GETS),
+        Load::new("get", PLAIN, GETS),
     ],
     &[
-        ("get, encrypted", ENCRYPTED, REGISTERS, Eventual),
-        ("get, a subject's", ENCRYPTED, Spec::PERSONAL, Eventual),
+        Load::new("get, encrypted", ENCRYPTED, GETS),
+        Load::new("get, a subject's", ENCRYPTED, PERSONAL_GETS),
     ],
 ];
 
-/// Puts every load on its cluster, so often and for so long.
+/// Measures `count` rounds, in each of which every load runs for `time`.
 ///
 /// # Errors
-/// When a cluster does not start, or refuses an operation.
+/// When a cluster does not start, or rejects an operation.
 pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) -> Result<Document> {
     let mut clusters = Vec::new();
     for kind in [PLAIN, SECURED, ENCRYPTED] {
@@ -61,7 +77,11 @@ pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) ->
         };
         clusters.push(Cluster::start(spec, Some((&rules(), TOKEN[0]))).await?);
     }
-    let mut rounds = in_turns(&mut clusters, &LOADS, count, time).await?;
+    let mut samples = Samples::default();
+    for group in LOADS {
+        samples.measure(&mut clusters, group, count, time).await?;
+    }
+    let mut rounds = samples.rounds;
     for _ in 0..count {
         for (name, pipes) in MODEST.into_iter().zip([0, FULL_PIPES[0]]) {
             let figures = clusters[SECURED].beside(pipes, time).await?;
@@ -104,7 +124,7 @@ impl Cluster {
                     .deadline(PATIENCE);
                 let client = crowd.spawn(builder.build()).await??;
                 let greedy = |_| {
-                    crowd.spawn(ask(
+                    crowd.spawn(run_client(
                         0,
                         client.clone(),
                         GETS,
@@ -114,7 +134,7 @@ impl Cluster {
                 tasks.extend((0..FULL_PIPES[1]).map(greedy));
             }
             let (cpu, began) = (self.cpu(), Instant::now());
-            let times = ask(0, self.clients[0].clone(), GETS, Some(began + time)).await?;
+            let times = run_client(0, self.clients[0].clone(), GETS, Some(began + time)).await?;
             ensure!(
                 tasks.iter().all(|it| !it.is_finished()),
                 "the benchmark could not keep the Pipe streams saturated"

@@ -15,39 +15,75 @@ use serde::Serialize;
 use super::bars::{Bar, Threshold};
 use super::document::{Facts, VERSION};
 use super::figures::median;
-use super::machine;
+use super::machine::{self, CpuTimes};
 
-/// Clients of each node, and the keys of each client.
+/// The default number of clients per node, which is enough to saturate the CPU.
 const CLIENTS: usize = 64;
+/// The number of keys of each client.
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 100;
-/// For rules to be applied, and for all nodes to hold the same.
+/// The time limit for a request, and for all nodes to catch up after a load.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Name, cluster, keyspace and level; one whose name begins with `put` writes.
-pub(super) type Load = (&'static str, usize, &'static str, Consistency);
-
-/// Keyspace, level, and whether it is written.
-pub(super) type Operation = (&'static str, Consistency, bool);
-
-/// The loads of a group take so many turns in a round: a shared machine's speed changes by a fifth from one second to the next.
+/// The number of turns of each load in one round. The turns are short, because the speed of a shared machine can change
+/// by a fifth from one second to the next.
 const TURNS: u32 = 10;
 
-/// What came of one load.
+/// The kind of request that a load sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Reads one of the client's keys.
+    Get,
+    /// Overwrites one of the client's keys.
+    Put,
+    /// Writes a new key.
+    Insert,
+}
+
+/// The request that the clients of a load repeat.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Operation {
+    pub(super) keyspace: &'static str,
+    pub(super) level: Consistency,
+    pub(super) action: Action,
+}
+
+/// One operation on one cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) name: &'static str,
+    /// The index of the cluster.
+    pub(super) cluster: usize,
+    pub(super) operation: Operation,
+    pub(super) clients_per_node: usize,
+}
+
+impl Load {
+    /// A load with enough clients to saturate the CPU.
+    pub(super) const fn new(name: &'static str, cluster: usize, operation: Operation) -> Load {
+        Load {
+            name,
+            cluster,
+            operation,
+            clients_per_node: CLIENTS,
+        }
+    }
+}
+
+/// The result of one load in one round.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Figures {
-    /// Operations.
+    /// Operations per second.
     pub per_second: f64,
-    /// Their median latency.
+    /// The median latency.
     pub p50_ms: f64,
-    /// The latency that one in a hundred exceeds.
+    /// The 99th percentile of the latency.
     pub p99_ms: f64,
-    /// Processor time of all nodes for each, with what a crowd beside it costs.
+    /// The CPU time of all nodes per operation, including the cost of any concurrent load.
     pub cpu_us: f64,
 }
 
 impl Figures {
-    /// Of operations that took so many milliseconds each, and so many seconds of the nodes' processors together.
+    /// `times` has the latency of each operation in milliseconds, and `cpu` is the CPU time of all nodes in seconds.
     pub(super) fn of(mut times: Vec<f64>, took: Duration, cpu: f64) -> Figures {
         times.sort_by(f64::total_cmp);
         let count = times.len() as f64;
@@ -60,19 +96,30 @@ impl Figures {
     }
 }
 
-/// Those of all rounds, by load.
+/// The result of each round, by the name of the load.
 pub(super) type Rounds = BTreeMap<&'static str, Vec<Figures>>;
 
-/// What `--json` prints.
+/// The CPU time of all driver threads per operation in each round, in microseconds, by the name of the load. A value is
+/// `None` if a node has no driver thread.
+pub(super) type DriverRounds = BTreeMap<&'static str, Vec<Option<f64>>>;
+
+/// The results of all loads so far.
+#[derive(Debug, Default)]
+pub(super) struct Samples {
+    pub(super) rounds: Rounds,
+    pub(super) driver_cpu_us: DriverRounds,
+}
+
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the program.
     pub facts: Facts,
-    /// What came of each round, by load.
+    /// The result of each round, by the name of the load.
     pub rounds: Rounds,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
@@ -86,7 +133,7 @@ impl Document {
         }
     }
 
-    /// A figure of one load for each that another one has: at most `bound` where that is above 1, else at least.
+    /// Adds a target for the median ratio between two loads. A `bound` above 1 is a maximum, and any other is a minimum.
     pub(super) fn add_bar(
         &mut self,
         what: &str,
@@ -121,37 +168,44 @@ impl Document {
             );
             let p99 = of(|it| it.p99_ms);
             format!(
-                "{load:22}{rate:8.0}/s  p50 {p50:6.2} ms  p99 {p99:6.2} ms  {cpu:6.1} us of server CPU\n"
+                "{load:36}{rate:8.0}/s  p50 {p50:6.2} ms  p99 {p99:6.2} ms  {cpu:6.1} us of server CPU\n"
             )
         };
         self.rounds.iter().map(line).collect()
     }
 }
 
-/// Writes the keys, and puts each group of loads on its clusters, so often and for so long.
-pub(super) async fn in_turns(
-    clusters: &mut [Cluster],
-    groups: &[&[Load]],
-    count: u64,
-    time: Duration,
-) -> Result<Rounds> {
-    let mut rounds = Rounds::new();
-    for group in groups {
-        for (_, cluster, keyspace, level) in *group {
-            clusters[*cluster]
-                .load((keyspace, *level, true), None)
-                .await?;
+impl Samples {
+    /// Writes the keys of a group of loads, and then measures `count` rounds. In each round, each load runs for `time`.
+    pub(super) async fn measure(
+        &mut self,
+        clusters: &mut [Cluster],
+        group: &[Load],
+        count: u64,
+        time: Duration,
+    ) -> Result<()> {
+        for load in group {
+            let mut fill = *load;
+            fill.operation.action = Action::Put;
+            clusters[load.cluster].run(fill, None).await?;
         }
         for _ in 0..count {
-            for ((name, ..), figures) in group.iter().zip(round(clusters, group, time).await?) {
-                rounds.entry(name).or_default().push(figures);
+            for (load, totals) in group.iter().zip(round(clusters, group, time).await?) {
+                let operations = totals.latencies_ms.len() as f64;
+                let driver_cpu_us = totals.driver_cpu.map(|cpu| cpu * 1e6 / operations);
+                let figures = Figures::of(totals.latencies_ms, totals.elapsed, totals.server_cpu);
+                self.rounds.entry(load.name).or_default().push(figures);
+                self.driver_cpu_us
+                    .entry(load.name)
+                    .or_default()
+                    .push(driver_cpu_us);
             }
         }
+        Ok(())
     }
-    Ok(rounds)
 }
 
-/// Ends the clusters; an error where a node did not end as it should.
+/// Stops the clusters. Returns an error if a node did not stop cleanly.
 pub(super) async fn stop(clusters: Vec<Cluster>) -> Result<()> {
     for cluster in clusters {
         let wrong = cluster.target.stop().await;
@@ -160,38 +214,47 @@ pub(super) async fn stop(clusters: Vec<Cluster>) -> Result<()> {
     Ok(())
 }
 
-/// One round of a group. All that a cluster's nodes spend in it counts, also between their turns, until they all hold the same.
-async fn round(clusters: &mut [Cluster], group: &[Load], time: Duration) -> Result<Vec<Figures>> {
-    let mut sums = vec![(Vec::new(), Duration::ZERO, 0.0); group.len()];
-    let mut spent: Vec<f64> = clusters.iter().map(Cluster::cpu).collect();
-    let mut order: Vec<_> = group.iter().zip(&mut sums).collect();
+/// The sums over the turns of one load in one round. CPU times are in seconds.
+#[derive(Clone)]
+struct Totals {
+    latencies_ms: Vec<f64>,
+    elapsed: Duration,
+    server_cpu: f64,
+    driver_cpu: Option<f64>,
+}
+
+/// Runs one round of a group. The CPU time includes a cluster's work between its turns, until all its nodes have caught up.
+async fn round(clusters: &mut [Cluster], group: &[Load], time: Duration) -> Result<Vec<Totals>> {
+    let zero = Totals {
+        latencies_ms: Vec::new(),
+        elapsed: Duration::ZERO,
+        server_cpu: 0.0,
+        driver_cpu: Some(0.0),
+    };
+    let mut all = vec![zero; group.len()];
+    let mut readings: Vec<CpuTimes> = clusters.iter().map(Cluster::cpu_times).collect();
+    let mut order: Vec<(&Load, &mut Totals)> = group.iter().zip(&mut all).collect();
     for turn in 1..=TURNS {
-        for ((name, at, keyspace, level), (times, took, cpu)) in &mut order {
-            let (cluster, writes, began) =
-                (&mut clusters[*at], name.starts_with("put"), Instant::now());
-            times.extend(
-                cluster
-                    .load((keyspace, *level, writes), Some(began + time / TURNS))
-                    .await?,
-            );
-            *took += began.elapsed();
-            if writes && turn == TURNS {
-                cluster
-                    .target
-                    .catch_up(PATIENCE)
-                    .await
-                    .map_err(anyhow::Error::msg)?;
+        for (load, totals) in &mut order {
+            let (cluster, began) = (&mut clusters[load.cluster], Instant::now());
+            let latencies = cluster.run(**load, Some(began + time / TURNS)).await?;
+            totals.elapsed += began.elapsed();
+            totals.latencies_ms.extend(latencies);
+            if load.operation.action != Action::Get && turn == TURNS {
+                let caught_up = cluster.target.catch_up(PATIENCE).await;
+                caught_up.map_err(anyhow::Error::msg)?;
             }
-            let before = std::mem::replace(&mut spent[*at], cluster.cpu());
-            *cpu += spent[*at] - before;
+            let reading = cluster.cpu_times();
+            let used = reading.since(&readings[load.cluster]);
+            readings[load.cluster] = reading;
+            totals.server_cpu += used.servers;
+            let drivers = totals.driver_cpu.zip(used.drivers);
+            totals.driver_cpu = drivers.map(|(sum, each)| sum + each.iter().sum::<f64>());
         }
-        // What a load leaves to be done slows the next one: each side gets that equally often.
+        // The background work of one load slows the next load, so each side goes first equally often.
         order.reverse();
     }
-    Ok(sums
-        .into_iter()
-        .map(|(times, took, cpu)| Figures::of(times, took, cpu))
-        .collect())
+    Ok(all)
 }
 
 /// A cluster, and a client for each of its nodes.
@@ -201,7 +264,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// A secure one gets these access rules, and is asked with this token.
+    /// Starts a cluster. If it is secure, `access` has its access rules and the clients' token.
     pub(super) async fn start(spec: Spec, access: Option<(&str, &str)>) -> Result<Cluster> {
         let target = HansaTarget::start(spec).await?;
         let mut clients = Vec::new();
@@ -220,21 +283,27 @@ impl Cluster {
         Ok(Cluster { target, clients })
     }
 
-    /// What its nodes have used so far, seconds.
+    /// The CPU time that the nodes have used so far, in seconds.
     pub(super) fn cpu(&self) -> f64 {
         machine::cpu_of(&self.target.cluster().process_ids())
     }
 
-    /// Puts or gets of all clients, as [`ask`] makes them.
-    async fn load(&self, asked: Operation, until: Option<Instant>) -> Result<Vec<f64>> {
+    fn cpu_times(&self) -> CpuTimes {
+        CpuTimes::read(&self.target.cluster().process_ids())
+    }
+
+    /// Runs all clients of a load with [`run_client`], and returns their latencies.
+    async fn run(&self, load: Load, until: Option<Instant>) -> Result<Vec<f64>> {
         let clients = self
             .clients
             .iter()
             .cycle()
-            .take(CLIENTS * self.clients.len())
+            .take(load.clients_per_node * self.clients.len())
             .cloned()
             .enumerate();
-        let tasks = clients.map(|(number, client)| tokio::spawn(ask(number, client, asked, until)));
+        let tasks = clients.map(|(number, client)| {
+            tokio::spawn(run_client(number, client, load.operation, until))
+        });
         let times: Vec<Vec<f64>> = try_join_all(tasks)
             .await?
             .into_iter()
@@ -243,20 +312,27 @@ impl Cluster {
     }
 }
 
-/// One client, one operation after the other, until a moment or else once for each key; how long each took, milliseconds.
-pub(super) async fn ask(
+/// Repeats an operation until the given time, or else once for each of the client's keys. Returns the latencies in
+/// milliseconds, of which there is at least one.
+pub(super) async fn run_client(
     number: usize,
     client: Client,
-    (keyspace, level, writes): Operation,
+    operation: Operation,
     until: Option<Instant>,
 ) -> Result<Vec<f64>> {
+    let Operation {
+        keyspace,
+        level,
+        action,
+    } = operation;
     let (mut times, session) = (Vec::new(), client.session());
     while times.is_empty() || until.map_or(times.len() < KEYS, |it| Instant::now() < it) {
-        let (key, began) = (
-            format!("bench/{number}/{}", times.len() % KEYS),
-            Instant::now(),
-        );
-        if writes {
+        let key = match action {
+            Action::Get | Action::Put => format!("bench/{number}/{}", times.len() % KEYS),
+            Action::Insert => format!("bench/{number}/new/{}", rand::random::<u64>()),
+        };
+        let began = Instant::now();
+        if action != Action::Get {
             let value = rand::random::<[u8; VALUE_BYTES]>().to_vec();
             let put = match level {
                 Consistency::Session => session.put(keyspace, key, value),

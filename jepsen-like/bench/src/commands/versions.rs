@@ -1,26 +1,29 @@
-//! `hansa-jepsen bench versions`: compares the throughput of a `hansa` binary with an earlier binary.
+//! `hansa-jepsen bench versions`: compares a `hansa` binary with an earlier binary.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, ValueEnum as _};
 
 use super::bench::{command, run_measurement, say, three_regions};
 use crate::bench::Database;
 use crate::bench::document::Facts;
-use crate::bench::versions::compare;
+use crate::bench::versions::{Workload, compare_workloads};
 
 /// Options of `bench versions`.
 #[derive(Args, Clone, Debug)]
 pub struct VersionsArgs {
     /// Path of the earlier `hansa` binary, built with the same profile and features.
     before: PathBuf,
+    /// Loads to run, separated by commas (default: all).
+    #[arg(long, value_enum, value_delimiter = ',')]
+    loads: Vec<Workload>,
     /// Number of times to run each load on each cluster, alternating between the clusters.
-    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Duration of each load in seconds.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
+    /// Duration of each load in each round, in seconds.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=600))]
     time: u64,
     /// Number of nodes per region; every node holds all shards.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -33,15 +36,26 @@ pub struct VersionsArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the comparison and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, or refuses an operation.
+/// When a cluster cannot be started, or rejects an operation.
 pub fn versions(args: &VersionsArgs) -> Result<bool> {
     let mut setup = three_regions(args.bin.clone());
     setup.layout.nodes_per_region = args.nodes.into();
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);
-    let rounds = (args.rounds, Duration::from_secs(args.time));
-    let document = run_measurement(|_| compare(&setup, facts, &args.before, rounds))?;
-    say(args.json, &document, &document.text(), &document.bars)
+    let loads = match args.loads.is_empty() {
+        true => Workload::value_variants(),
+        false => args.loads.as_slice(),
+    };
+    let time = Duration::from_secs(args.time);
+    let comparison = run_measurement(|_| {
+        compare_workloads(&setup, facts, &args.before, loads, args.rounds, time)
+    })?;
+    say(
+        args.json,
+        &comparison,
+        &comparison.text(),
+        &comparison.document.bars,
+    )
 }
