@@ -3,8 +3,6 @@
 //! It enforces size limits and the reserve of free disk space, encodes and verifies records, and rejects all writes
 //! after a failed batch or sync. The tests are in `checked/tests.rs`.
 
-use std::collections::HashSet;
-use std::hash::{BuildHasher, Hasher};
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,11 +10,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::Directory;
 use super::keyring::Keyring;
-use super::raw::{RawStore, RawView};
+use super::raw::{RawBatch, RawStore, RawView};
 use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
     copy, record,
@@ -116,46 +113,6 @@ impl<R: RawStore> Checked<R> {
 
 fn key_in_bounds(key: &[u8]) -> bool {
     (1..=KEY_BYTES_MAX).contains(&key.len())
-}
-
-/// Hashes the keys of one batch, with a seed of its own: clients choose keys, and must not choose collisions.
-#[derive(Clone, Copy)]
-struct Keyed(u64);
-
-impl Hasher for Keyed {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-impl BuildHasher for Keyed {
-    type Hasher = Keyed;
-
-    fn build_hasher(&self) -> Keyed {
-        *self
-    }
-}
-
-/// The batch as the engine gets it: values wrapped, and of the writes to one key only the last one.
-fn prepare(keys: Option<&Keyring>, format: u8, batch: &[Write]) -> Vec<Write> {
-    let mut seen = HashSet::with_capacity_and_hasher(batch.len(), Keyed(rand::random()));
-    let mut prepared = Vec::with_capacity(batch.len());
-    for write in batch.iter().rev() {
-        if !seen.insert((write.family, &write.key[..])) {
-            continue;
-        }
-        let value = write.value.as_ref();
-        prepared.push(Write {
-            family: write.family,
-            key: write.key.clone(),
-            value: value.map(|value| record::wrap(keys, format, write.family, &write.key, value)),
-        });
-    }
-    prepared
 }
 
 fn get(
@@ -272,17 +229,15 @@ impl<R: RawStore> Store for Checked<R> {
             return Ok(());
         }
         self.admit(batch)?;
-        let records = prepare(
-            self.keys.as_deref(),
-            self.format.load(Ordering::Relaxed),
-            batch,
-        );
+        let (keys, format) = (self.keys.as_deref(), self.format.load(Ordering::Relaxed));
+        let encode = |family: Family, key: &[u8], value: &[u8], stored: &mut Vec<u8>| {
+            record::wrap_into(keys, format, family, key, value, stored);
+        };
+        let batch = RawBatch::new(batch, &encode);
         if self.rules.broken(DiskMutant::BatchTorn) {
-            return records
-                .into_iter()
-                .try_for_each(|record| self.raw.apply(vec![record]));
+            return batch.split().try_for_each(|part| self.raw.apply(&part));
         }
-        self.poison_on_failure("a batch write", self.raw.apply(records))
+        self.poison_on_failure("a batch write", self.raw.apply(&batch))
     }
 
     fn forget(&self, family: Family, from: Bytes, to: Bytes) {

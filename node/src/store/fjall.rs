@@ -42,14 +42,14 @@ use fjall::{
     AbstractTree as _, CompressionType, Database, Keyspace, PersistMode, Readable, Snapshot,
 };
 use hansa_consistency::key::Order;
-use hansa_consistency::port::{Damaged, Family, Write};
+use hansa_consistency::port::{Damaged, Family};
 
 use self::filter::Filter;
 use self::journal::OwnFile;
 use self::tuning::Tuning;
 use super::forgotten::Forgotten;
 use super::keyring::Keyring;
-use super::raw::{RawStore, RawView, Room, Visit, guarded, taken};
+use super::raw::{RawBatch, RawStore, RawView, Room, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 
 /// The engine's background threads. The first one compacts nothing: it hands such work back to the others, and spins while all of
@@ -292,20 +292,20 @@ impl RawStore for FjallStore {
         Ok(Box::new(self.view()))
     }
 
-    fn apply(&self, batch: Vec<Write>) -> Result<(), StoreError> {
-        // A panic under the lock leaves nothing half done: it guards no data.
-        let _whole = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+    fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
             let mut writes = self.db.batch();
-            for write in batch {
-                let keyspace = &self.families[write.family as usize];
+            batch.for_each(|family, key, value| {
+                let keyspace = &self.families[family as usize];
                 // Copied into the engine's own kind of bytes. It compares their beginnings without following a
                 // pointer, which its tables in memory do some twenty times for each write and read.
-                match write.value {
-                    Some(value) => writes.insert(keyspace, &write.key[..], &value[..]),
-                    None => writes.remove(keyspace, &write.key[..]),
+                match value {
+                    Some(value) => writes.insert(keyspace, key, value),
+                    None => writes.remove(keyspace, key),
                 }
-            }
+            });
+            // A panic under the lock leaves nothing half done: it guards no data.
+            let _whole = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
             writes
                 .commit()
                 .map_err(|error| failure("writing a batch", error))

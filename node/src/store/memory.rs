@@ -6,10 +6,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
-use hansa_consistency::port::{Family, Write};
+use hansa_consistency::port::Family;
 
 use super::StoreError;
-use super::raw::{RawStore, RawView, Visit};
+use super::raw::{RawBatch, RawStore, RawView, Visit};
 
 /// A snapshot shares the maps; the first batch after it copies those it changes.
 type Maps = [Arc<BTreeMap<Bytes, Bytes>>; Family::ALL.len()];
@@ -51,12 +51,12 @@ impl RawStore for MemoryStore {
         Ok(Box::new(self.view()))
     }
 
-    fn apply(&self, batch: Vec<Write>) -> Result<(), StoreError> {
+    fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
         let mut maps = self.maps.write().unwrap_or_else(PoisonError::into_inner);
-        for write in batch {
+        for write in batch.to_writes() {
             let map = Arc::make_mut(&mut maps[write.family as usize]);
             match write.value {
-                Some(value) => map.insert(Bytes::copy_from_slice(&write.key), value),
+                Some(value) => map.insert(write.key, value),
                 None => map.remove(&write.key),
             };
         }

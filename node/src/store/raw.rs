@@ -27,6 +27,71 @@ pub(super) type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 /// Checks that the disk has room for this many more bytes.
 pub(super) type Room<'a> = dyn Fn(u64) -> Result<(), StoreError> + 'a;
 
+/// Writes the stored form of a value, which belongs to a family and a key, into an empty buffer.
+pub(super) type EncodeValue<'a> = dyn Fn(Family, &[u8], &[u8], &mut Vec<u8>) + 'a;
+
+/// A batch as an engine gets it: the last write to each key, ordered by family and key.
+///
+/// The order lets consecutive insertions follow nearly the same path through the engine's index.
+pub(super) struct RawBatch<'a> {
+    writes: Vec<&'a Write>,
+    encode: &'a EncodeValue<'a>,
+}
+
+impl<'a> RawBatch<'a> {
+    pub(super) fn new(writes: &'a [Write], encode: &'a EncodeValue<'a>) -> RawBatch<'a> {
+        // The sort is stable, so the last write to each key comes first and is kept.
+        let mut writes: Vec<&Write> = writes.iter().rev().collect();
+        writes.sort_by_key(|&write| (write.family, &write.key));
+        writes.dedup_by(|a, b| a.family == b.family && a.key == b.key);
+        RawBatch { writes, encode }
+    }
+
+    /// A batch whose values are stored as they are.
+    #[cfg(test)]
+    pub(super) fn unencoded(writes: &'a [Write]) -> RawBatch<'a> {
+        fn copy(_: Family, _: &[u8], value: &[u8], record: &mut Vec<u8>) {
+            record.extend_from_slice(value);
+        }
+        RawBatch::new(writes, &copy)
+    }
+
+    /// One batch for each write, with the families in reverse order.
+    pub(super) fn split(&self) -> impl Iterator<Item = RawBatch<'a>> {
+        self.writes.iter().rev().map(|write| RawBatch {
+            writes: vec![*write],
+            encode: self.encode,
+        })
+    }
+
+    /// Visits each write with its stored value, or with `None` for a delete. All values are encoded in the same buffer.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(Family, &[u8], Option<&[u8]>)) {
+        let mut record = Vec::new();
+        for write in &self.writes {
+            let Some(value) = &write.value else {
+                visit(write.family, &write.key, None);
+                continue;
+            };
+            record.clear();
+            (self.encode)(write.family, &write.key, value, &mut record);
+            visit(write.family, &write.key, Some(record.as_slice()));
+        }
+    }
+
+    /// Copies of the writes, with their stored values.
+    pub(super) fn to_writes(&self) -> Vec<Write> {
+        let mut writes = Vec::with_capacity(self.writes.len());
+        self.for_each(|family, key, value| {
+            writes.push(Write {
+                family,
+                key: Bytes::copy_from_slice(key),
+                value: value.map(Bytes::copy_from_slice),
+            });
+        });
+        writes
+    }
+}
+
 /// Raw reading. Keys are within bounds; `from` may be empty, `from < to` holds.
 pub(super) trait RawView: Send + Sync {
     /// The bytes under `key`. Kept, they keep nothing else in memory that is much larger.
@@ -48,9 +113,8 @@ pub(super) trait RawStore: RawView + 'static {
     /// The store as it is now.
     fn snapshot(&self) -> Result<Box<dyn RawView>, StoreError>;
 
-    /// Applies a batch as a whole. Keys are within bounds and distinct inside a family. A key may be a part of a whole
-    /// network buffer: what is kept of it is a copy.
-    fn apply(&self, batch: Vec<Write>) -> Result<(), StoreError>;
+    /// Applies a batch as a whole. Keys are within bounds.
+    fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError>;
 
     /// Makes durable what was applied before.
     fn sync(&self) -> Result<(), StoreError>;
@@ -118,6 +182,24 @@ pub(super) fn guarded<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_batch_has_the_last_write_to_each_key_in_order() {
+        let write = |family, key: &'static str, value: Option<&'static str>| Write {
+            family,
+            key: key.into(),
+            value: value.map(Bytes::from),
+        };
+        let writes = [
+            write(Family::Log, "a", Some("longer value")),
+            write(Family::Data, "b", Some("first")),
+            write(Family::Data, "a", Some("first")),
+            write(Family::Data, "b", Some("second")),
+            write(Family::Data, "a", None),
+        ];
+        let expected = [4, 3, 0].map(|position| writes[position].clone());
+        assert_eq!(RawBatch::unencoded(&writes).to_writes(), expected);
+    }
 
     #[test]
     fn a_panic_becomes_an_error_that_names_engine_and_text() {

@@ -53,31 +53,49 @@ pub(super) fn wrap(
     key: &[u8],
     payload: &[u8],
 ) -> Bytes {
+    let mut record = Vec::new();
+    wrap_into(keys, format, family, key, payload, &mut record);
+    record.into()
+}
+
+/// Like [`wrap`], but writes the record into an empty buffer.
+pub(super) fn wrap_into(
+    keys: Option<&Keyring>,
+    format: u8,
+    family: Family,
+    key: &[u8],
+    payload: &[u8],
+    record: &mut Vec<u8>,
+) {
+    debug_assert!(record.is_empty(), "the buffer must be empty");
     let turned = (format > CURRENT).then(|| turn(payload));
     let payload = turned.as_deref().unwrap_or(payload);
-    let begin = |first: u8, more: usize| {
-        let mut record = Vec::with_capacity(HEAD + more + payload.len());
-        record.resize(HEAD, first);
-        record
-    };
     if let Some(keys) = keys
         && let Some((id, cipher)) = keys.ready().writing(family, key)
     {
-        let (mut record, nonce) = (begin(ENCRYPTED | format, ENCRYPTION_BYTES), keys.nonce());
+        let nonce = keys.nonce();
+        record.reserve_exact(HEAD + ENCRYPTION_BYTES + payload.len());
+        record.resize(HEAD, ENCRYPTED | format);
         record.extend_from_slice(&id.to_le_bytes());
         record.extend_from_slice(&nonce);
-        cipher.encrypt(nonce, &place(format, family, key), payload, &mut record);
-        return summed(family, key, record);
+        cipher.encrypt(nonce, &place(format, family, key), payload, record);
+    } else {
+        record.reserve_exact(HEAD + payload.len());
+        record.resize(HEAD, format);
+        record.extend_from_slice(payload);
     }
-    let mut record = begin(format, 0);
-    record.extend_from_slice(payload);
-    summed(family, key, record)
+    fill_checksum(family, key, record);
+}
+
+fn fill_checksum(family: Family, key: &[u8], record: &mut [u8]) {
+    let sum = checksum(family, record[0], key, &record[HEAD..]);
+    record[1..HEAD].copy_from_slice(&sum.to_le_bytes());
 }
 
 /// A record with its checksum filled in.
+#[cfg(test)]
 pub(super) fn summed(family: Family, key: &[u8], mut record: Vec<u8>) -> Bytes {
-    let sum = checksum(family, record[0], key, &record[HEAD..]);
-    record[1..HEAD].copy_from_slice(&sum.to_le_bytes());
+    fill_checksum(family, key, &mut record);
     record.into()
 }
 

@@ -31,7 +31,7 @@ use hansa_consistency::port::{Damaged, Family, Write};
 use sled::{Db, IVec};
 
 use self::snapshot::{Overwritten, SledView};
-use super::raw::{RawStore, RawView, Visit, guarded};
+use super::raw::{RawBatch, RawStore, RawView, Visit, guarded};
 use super::{Engine, Options, StoreError};
 
 /// The engine's longest segment. A node is kept out of `blobs/` while it is under a quarter of it, 4 MiB.
@@ -293,7 +293,8 @@ impl RawStore for SledStore {
         Ok(Box::new(self.view()))
     }
 
-    fn apply(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+    fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
+        let writes = batch.to_writes();
         guarded(Engine::Sled, || {
             let mut snapshots = self
                 .0

@@ -50,7 +50,7 @@ impl RawStore for Faulty {
         RawStore::snapshot(&self.inner)
     }
 
-    fn apply(&self, batch: Vec<Write>) -> Result<(), StoreError> {
+    fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
         self.call("apply", &self.fail_apply)?;
         RawStore::apply(&self.inner, batch)
     }

@@ -1,6 +1,7 @@
 //! Tests of the engine's sizes and options, and of reclaiming space.
 
 use fjall::KeyspaceCreateOptions;
+use hansa_consistency::port::Write;
 
 use super::filter::CLOSING_GRACE;
 use super::*;
@@ -48,7 +49,8 @@ fn write_table(
         key: key(row),
         value: round.map(|round| value(row, round)),
     };
-    store.apply(rows.map(write).collect()).unwrap();
+    let writes: Vec<Write> = rows.map(write).collect();
+    store.apply(&RawBatch::unencoded(&writes)).unwrap();
     let keyspace = &store.families[family as usize];
     flush(&store.db, keyspace, Instant::now() + FLUSH_WAIT_MAX).unwrap();
 }
@@ -277,7 +279,7 @@ fn housekeeping_compacts_a_level_that_has_stopped_writes() {
             key: key(0),
             value: Some(value(0, 0)),
         };
-        store.apply(vec![write]).unwrap();
+        store.apply(&RawBatch::unencoded(&[write])).unwrap();
         // This flush bypasses the engine's threads, so they do not look for a compaction.
         tree.flush_active_memtable(0).unwrap();
     }

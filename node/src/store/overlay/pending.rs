@@ -179,7 +179,7 @@ impl Pending {
             layer.find_range(family, range, &mut found);
         }
         // The sort is stable, so the newest write to each key comes first and is kept.
-        found.sort_by(|a, b| a.1.key.cmp(&b.1.key));
+        found.sort_by_key(|&(_, write)| &write.key);
         found.dedup_by(|a, b| a.1.key == b.1.key);
         found
     }
