@@ -8,18 +8,28 @@
 //! The cache has two generations. A record that is used goes into the young generation. When the young generation is
 //! full, it replaces the old generation, which evicts the records that were not used since the previous replacement.
 
-use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 
 use bytes::Bytes;
 use hansa_consistency::port::Family;
+use hashbrown::HashTable;
 
 use crate::limits::WARM_ROWS_BYTES_MAX;
 
 /// The approximate size of a cached record without its key and value, in bytes.
 const RECORD_BYTES: usize = 160;
 
-/// The records of each cached family. The keys are copies, because a caller's key may be part of a large network buffer.
-type Generation = [HashMap<Box<[u8]>, Option<Bytes>>; 2];
+#[derive(Debug)]
+struct Cached {
+    /// Stored so that a table can grow, and a record can change its generation, without reading the key again.
+    hash: u64,
+    /// A copy, because a caller's key may be part of a large network buffer.
+    key: Box<[u8]>,
+    value: Option<Bytes>,
+}
+
+/// The records of each cached family.
+type Generation = [HashTable<Cached>; 2];
 
 /// The cache. Its owner must report every write to the store, and must discard the cache when a write's outcome is unknown.
 #[derive(Debug, Default)]
@@ -28,6 +38,8 @@ pub(crate) struct Warm {
     old: Generation,
     /// The size of the young generation.
     bytes: usize,
+    /// Randomly keyed, because clients choose the keys.
+    hasher: RandomState,
 }
 
 /// The position of a cached family in a generation. The log is not cached, because the store drops its entries without a write.
@@ -47,11 +59,14 @@ impl Warm {
     /// Returns `None` if the record is not cached, and `Some(None)` if it is known to be absent.
     pub(crate) fn get(&mut self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
         let family = position(family)?;
-        if let Some(value) = self.young[family].get(key) {
-            return Some(value.clone());
+        let hash = self.hasher.hash_one(key);
+        let matches = |it: &Cached| it.hash == hash && *it.key == *key;
+        if let Some(cached) = self.young[family].find(hash, matches) {
+            return Some(cached.value.clone());
         }
-        let (key, value) = self.old[family].remove_entry(key)?;
-        self.insert(family, key, value.clone());
+        let (cached, _) = self.old[family].find_entry(hash, matches).ok()?.remove();
+        let value = cached.value.clone();
+        self.insert(family, cached);
         Some(value)
     }
 
@@ -60,28 +75,35 @@ impl Warm {
         let Some(family) = position(family) else {
             return;
         };
-        match self.young[family].get_mut(key) {
-            Some(cached) => {
-                self.bytes = self.bytes + length(value.as_ref()) - length(cached.as_ref());
-                *cached = value;
-                self.rotate_if_full();
-            }
-            None => {
-                self.old[family].remove(key);
-                self.insert(family, key.into(), value);
-            }
+        let hash = self.hasher.hash_one(key);
+        let matches = |it: &Cached| it.hash == hash && *it.key == *key;
+        if let Some(cached) = self.young[family].find_mut(hash, matches) {
+            self.bytes = self.bytes + length(value.as_ref()) - length(cached.value.as_ref());
+            cached.value = value;
+            self.rotate_if_full();
+            return;
         }
+        let key: Box<[u8]> = match self.old[family].find_entry(hash, matches) {
+            Ok(old) => old.remove().0.key,
+            Err(_) => key.into(),
+        };
+        self.insert(family, Cached { hash, key, value });
     }
 
-    fn insert(&mut self, family: usize, key: Box<[u8]>, value: Option<Bytes>) {
-        self.bytes += key.len() + length(value.as_ref()) + RECORD_BYTES;
-        self.young[family].insert(key, value);
+    fn insert(&mut self, family: usize, cached: Cached) {
+        self.bytes += cached.key.len() + length(cached.value.as_ref()) + RECORD_BYTES;
+        self.young[family].insert_unique(cached.hash, cached, |it| it.hash);
         self.rotate_if_full();
     }
 
     fn rotate_if_full(&mut self) {
         if self.bytes > WARM_ROWS_BYTES_MAX / 2 {
-            self.old = std::mem::take(&mut self.young);
+            // The next generation will probably have as many records, so its tables do not have to grow.
+            let next = self
+                .young
+                .each_ref()
+                .map(|it| HashTable::with_capacity(it.len()));
+            self.old = std::mem::replace(&mut self.young, next);
             self.bytes = 0;
         }
     }
