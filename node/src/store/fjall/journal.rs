@@ -17,6 +17,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::{Engine, StoreError};
@@ -33,9 +35,14 @@ const SECTOR: usize = 512;
 /// A journal that takes more than this on the disk is long: a start reads some 50 MB of it in a second.
 const LONG_BYTES: u64 = 1 << 20;
 
+/// The file name of the journal of this number.
+fn name_of(number: u64) -> String {
+    format!("{number}.jnl")
+}
+
 /// The journal of this number.
 fn path_of(db: &Path, number: u64) -> PathBuf {
-    db.join(format!("{number}.jnl"))
+    db.join(name_of(number))
 }
 
 /// The number of the newest journal, to which the engine writes.
@@ -57,6 +64,8 @@ fn newest(db: &Path) -> io::Result<Option<u64>> {
 #[derive(Debug)]
 pub(super) struct OwnFile {
     db: PathBuf,
+    /// The open directory `db`, so that the check after each sync does not resolve the whole path.
+    directory: File,
     newest: Mutex<(u64, File)>,
 }
 
@@ -66,6 +75,7 @@ impl OwnFile {
         let number = newest(db)?.ok_or(ErrorKind::NotFound)?;
         Ok(OwnFile {
             db: db.to_owned(),
+            directory: File::open(db)?,
             newest: Mutex::new((number, File::open(path_of(db, number))?)),
         })
     }
@@ -78,10 +88,11 @@ impl OwnFile {
             newest.1.sync_data()?;
             // What was written may lie in the next one, which the engine begins when this one is long.
             let next = newest.0 + 1;
-            match File::open(path_of(&self.db, next)) {
-                Ok(file) => *newest = (next, file),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error),
+            let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+            match openat(&self.directory, name_of(next), flags, Mode::empty()) {
+                Ok(file) => *newest = (next, File::from(file)),
+                Err(Errno::NOENT) => return Ok(()),
+                Err(error) => return Err(error.into()),
             }
         }
     }
