@@ -168,13 +168,13 @@ impl Prefetch {
     ) -> Option<Work> {
         self.forward_count += u64::from(work.is_forward());
         let forward = work.is_forward().then_some(self.forward_count);
-        let (mut gate, mut is_first) = (None, true);
+        let (mut lane, mut gate, mut is_first) = (None, None, true);
         if !self.waiting.is_empty() {
-            let lane = work.lane();
+            lane = work.lane();
             if let Some(Lane::Bulk(peer, _)) = &lane {
                 gate = Some(Lane::Peer(*peer)).filter(|it| self.lanes.contains_key(it));
             }
-            let is_behind = lane.is_some_and(|it| self.lanes.contains_key(&it));
+            let is_behind = lane.as_ref().is_some_and(|it| self.lanes.contains_key(it));
             if is_behind && matches!(work, Work::Task(_)) {
                 // An equal task is waiting, and will do this work.
                 return None;
@@ -188,7 +188,7 @@ impl Prefetch {
         }
         let ticket = self.next_ticket;
         self.next_ticket.0 += 1;
-        let lane = work.lane();
+        let lane = lane.or_else(|| work.lane());
         for lane in lane.iter().chain(&gate) {
             self.lanes.entry(lane.clone()).or_default().insert(ticket);
         }
