@@ -23,6 +23,7 @@
 //! | --- | --- |
 //! | `local.rs` | Reads, scans and writes |
 //! | `retries.rs` | Deduplication of retried writes |
+//! | `retries/bounded_map.rs` | The hash table that holds recent requests |
 //! | `atomic.rs` | Atomic writes to several rows |
 //! | `siblings.rs` | Writes to multi-value registers |
 //! | `expiring.rs` | Writes to counters and elements that have a time to live |

@@ -1,6 +1,10 @@
 //! Remembers recent eventual and session writes by request ID, so that a retry is answered without being applied again.
 
+mod bounded_map;
+
 use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
@@ -17,6 +21,7 @@ use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
+use bounded_map::{BoundedMap, HashedKey};
 
 /// Answers that are remembered, at most: of each (session, row) the latest.
 const ANSWERS_MAX: usize = 65_536;
@@ -28,53 +33,24 @@ const SESSIONS_MAX: usize = 65_536;
 /// Requests that other nodes took, at most: those that a client may still repeat here.
 const ELSEWHERE_MAX: usize = 65_536;
 
-/// A map that forgets what was put in longest ago when it is full.
-#[derive(Clone, Debug)]
-struct BoundedMap<K, V> {
-    known: BTreeMap<K, (u64, V)>,
-    /// When each was put in, counted.
-    order: BTreeMap<u64, K>,
-    puts: u64,
-    max: usize,
+/// A session.
+impl HashedKey for u64 {
+    fn hashed(&self) -> u64 {
+        xxh3_64(&self.to_le_bytes())
+    }
 }
 
-impl<K: Ord + Clone, V> BoundedMap<K, V> {
-    fn new(max: usize) -> BoundedMap<K, V> {
-        BoundedMap {
-            known: BTreeMap::new(),
-            order: BTreeMap::new(),
-            puts: 0,
-            max,
-        }
+/// A session and the number of a request.
+impl HashedKey for (u64, u32) {
+    fn hashed(&self) -> u64 {
+        xxh3_64(&((u128::from(self.0) << 32) | u128::from(self.1)).to_le_bytes())
     }
+}
 
-    fn get(&self, key: &K) -> Option<&V> {
-        self.known.get(key).map(|(_, value)| value)
-    }
-
-    fn values_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        self.known.iter_mut().map(|(key, (_, value))| (key, value))
-    }
-
-    /// Puts something in, and gives back what had to go for it.
-    fn insert(&mut self, key: K, value: V) -> Option<V> {
-        self.puts += 1;
-        self.order.insert(self.puts, key.clone());
-        if let Some((put, _)) = self.known.insert(key, (self.puts, value)) {
-            self.order.remove(&put);
-        }
-        debug_assert!(
-            self.known.len() == self.order.len(),
-            "every key must have exactly one place in the eviction order"
-        );
-        let first = (self.known.len() > self.max).then(|| self.order.pop_first())?;
-        self.known.remove(&first?.1).map(|(_, value)| value)
-    }
-
-    fn remove(&mut self, key: &K) {
-        if let Some((put, _)) = self.known.remove(key) {
-            self.order.remove(&put);
-        }
+/// A session and a row.
+impl HashedKey for (u64, Row) {
+    fn hashed(&self) -> u64 {
+        xxh3_64(self.1.as_bytes()) ^ self.0.hashed()
     }
 }
 
@@ -187,7 +163,7 @@ impl RecentRequests {
         region: RegionId,
         places: &BTreeMap<(ShardId, Dot), (Dot, Hlc)>,
     ) {
-        for ((_, row), taken) in self.answers.values_mut() {
+        for ((_, row), taken) in self.answers.iter_mut() {
             if let Some((dot, _, context)) = &mut taken.here
                 && let Some((new, hlc)) = places.get(&(row.shard(), *dot))
             {
