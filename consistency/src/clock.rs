@@ -15,9 +15,13 @@
 //! * The node stores a *reserved* upper bound before values up to that bound leave the node. After a restart, the clock
 //!   resumes at the bound, so it never issues a timestamp twice.
 
+mod map;
+
 use std::time::Duration;
 
 use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS};
+
+pub(crate) use map::ClockMap;
 
 /// The time of one step, handed in by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

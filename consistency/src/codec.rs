@@ -79,6 +79,9 @@ pub trait Encode: Sized {
 /// Room that most records and all tokens fit into, bytes: they are encoded without moving.
 const ENCODED_TYPICALLY: usize = 512;
 
+/// A decoder reserves memory for at most this many items of a list before it has read them.
+const LIST_ITEMS_RESERVED_MAX: usize = 16;
+
 /// Builds an encoding.
 pub struct Encoder {
     out: Vec<u8>,
@@ -296,10 +299,7 @@ impl Decoder {
 
     /// Moves past a byte string, and returns its position in the input.
     fn skip_bytes(&mut self, what: &'static str) -> Decoded<Range<usize>> {
-        let length: usize = self.small(what)?;
-        if length > self.left() {
-            return Err(DecodeError::Malformed { what });
-        }
+        let length = self.length(what)?;
         let from = self.at;
         self.at += length;
         Ok(from..self.at)
@@ -326,11 +326,21 @@ impl Decoder {
     /// # Errors
     /// Whatever its items' decoding says.
     pub fn list<T: Encode>(&mut self, what: &'static str) -> Decoded<Vec<T>> {
-        let length: usize = self.small(what)?;
-        if length > self.left() {
-            return Err(DecodeError::Malformed { what });
+        let length = self.length(what)?;
+        let mut items = Vec::with_capacity(length.min(LIST_ITEMS_RESERVED_MAX));
+        for _ in 0..length {
+            items.push(self.get()?);
         }
-        (0..length).map(|_| self.get()).collect()
+        Ok(items)
+    }
+
+    /// The length of a list or a byte string, which cannot exceed the rest of the input.
+    fn length(&mut self, what: &'static str) -> Decoded<usize> {
+        let length: usize = self.small(what)?;
+        match length <= self.left() {
+            true => Ok(length),
+            false => Err(DecodeError::Malformed { what }),
+        }
     }
 
     /// The pairs of a map, by ascending key and each key once: one map has one encoding. `key` says
@@ -352,6 +362,25 @@ impl Decoder {
                 Ok((key.ok_or(DecodeError::Malformed { what })?, value))
             })
             .collect()
+    }
+
+    /// Like [`Decoder::map`], but does not allocate. `accept` takes each pair, and returns whether the pair is valid.
+    pub(crate) fn pairs<V: Encode>(
+        &mut self,
+        what: &'static str,
+        mut accept: impl FnMut(u64, V) -> bool,
+    ) -> Decoded<()> {
+        let mut last = None;
+        let mut is_valid = true;
+        for _ in 0..self.length(what)? {
+            let (key, value): (u64, V) = self.get()?;
+            is_valid = is_valid && last < Some(key) && accept(key, value);
+            last = Some(key);
+        }
+        match is_valid {
+            true => Ok(()),
+            false => Err(DecodeError::Malformed { what }),
+        }
     }
 }
 

@@ -35,8 +35,8 @@
 
 use bytes::Bytes;
 
-use crate::clock::{ClockAhead, Hlc, Now, check_ahead};
-use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::clock::{ClockAhead, ClockMap, Hlc, Now, check_ahead};
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{ClusterId, RegionId};
 use crate::limits::REGIONS_MAX;
 
@@ -51,8 +51,8 @@ const UNSTAGED: u8 = 1;
 /// One clock value per region, and the moment that has come for whoever saw all that.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context {
-    /// Sorted by region; an absent region counts as zero.
-    regions: Vec<(RegionId, Hlc)>,
+    /// An absent region counts as zero.
+    regions: ClockMap<RegionId>,
     /// Something was seen to have expired at this moment. Zero unless it is above every region's value: a moment that was
     /// written in has come, too.
     moment: Hlc,
@@ -68,7 +68,7 @@ impl Context {
     /// Having seen nothing.
     pub const fn new() -> Context {
         Context {
-            regions: Vec::new(),
+            regions: ClockMap::new(),
             moment: Hlc::ZERO,
             stage: 0,
         }
@@ -76,11 +76,9 @@ impl Context {
 
     /// Having seen one region up to a value.
     pub fn of(region: RegionId, hlc: Hlc) -> Context {
-        Context {
-            regions: vec![(region, hlc)],
-            moment: Hlc::ZERO,
-            stage: 0,
-        }
+        let mut context = Context::new();
+        context.regions.raise(region, hlc);
+        context
     }
 
     /// Whether nothing was seen.
@@ -90,18 +88,13 @@ impl Context {
 
     /// The value of one region.
     pub fn get(&self, region: RegionId) -> Hlc {
-        match self.regions.binary_search_by_key(&region, |e| e.0) {
-            Ok(at) => self.regions[at].1,
-            Err(_) => Hlc::ZERO,
-        }
+        self.regions.get(region)
     }
 
     /// Raises one region's value.
     pub fn raise(&mut self, region: RegionId, hlc: Hlc) {
-        match self.regions.binary_search_by_key(&region, |e| e.0) {
-            Ok(at) => self.regions[at].1 = self.regions[at].1.max(hlc),
-            Err(_) if hlc == Hlc::ZERO => {}
-            Err(at) => self.regions.insert(at, (region, hlc)),
+        if hlc != Hlc::ZERO {
+            self.regions.raise(region, hlc);
         }
         if hlc >= self.moment {
             self.moment = Hlc::ZERO;
@@ -117,7 +110,7 @@ impl Context {
 
     /// Pointwise maximum.
     pub fn join(&mut self, other: &Context) {
-        for &(region, hlc) in &other.regions {
+        for (region, hlc) in other.iter() {
             self.raise(region, hlc);
         }
         self.pass(other.moment);
@@ -146,7 +139,7 @@ impl Context {
 
     /// The regions and their values, in order of regions.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (RegionId, Hlc)> + '_ {
-        self.regions.iter().copied()
+        self.regions.iter()
     }
 }
 
@@ -154,22 +147,22 @@ impl Encode for Context {
     fn encode(&self, out: &mut Encoder) {
         let moment = (self.moment != Hlc::ZERO).then_some((MOMENT, self.moment));
         out.number((self.regions.len() + usize::from(moment.is_some())) as u64);
-        let regions = self.regions.iter().map(|(r, h)| (u16::from(r.0), *h));
+        let regions = self.regions.iter().map(|(r, h)| (u16::from(r.0), h));
         for (of, hlc) in regions.chain(moment) {
             out.number(u64::from(of));
             out.put(&hlc);
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<Context> {
-        let of = |number| u16::try_from(number).ok().filter(|of| *of <= MOMENT);
         let mut context = Context::new();
-        for (of, hlc) in input.map("context", of)? {
+        input.pairs("context", |of, hlc: Hlc| {
             match u8::try_from(of) {
-                Ok(region) => context.regions.push((RegionId(region), hlc)),
-                Err(_) if hlc > context.newest() => context.moment = hlc,
-                Err(_) => return Err(DecodeError::Malformed { what: "context" }),
+                Ok(region) => context.regions.raise(RegionId(region), hlc),
+                Err(_) if of == u64::from(MOMENT) && hlc > context.newest() => context.moment = hlc,
+                Err(_) => return false,
             }
-        }
+            true
+        })?;
         Ok(context)
     }
 }

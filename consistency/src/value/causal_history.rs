@@ -4,8 +4,8 @@
 //! Each write therefore records the write that it replaced, and that write's own history. One timestamp per node is
 //! enough, because the writes of one node are ordered.
 
-use crate::clock::Hlc;
-use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::clock::{ClockMap, Hlc};
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
 use crate::version::{Stamp, Tag};
 
@@ -14,7 +14,7 @@ use super::State;
 /// For each node, the clock of its newest eventual write that a write was made over, directly or not. Without the node that
 /// made the write, if it is an eventual one. Strong writes need no place: their number in the stamp tells who has seen them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CausalHistory(Vec<(NodeId, Hlc)>);
+pub struct CausalHistory(ClockMap<NodeId>);
 
 /// The node that made an eventual write.
 fn writer(stamp: &Stamp) -> Option<NodeId> {
@@ -25,24 +25,16 @@ fn writer(stamp: &Stamp) -> Option<NodeId> {
 }
 
 impl CausalHistory {
-    fn get(&self, node: NodeId) -> Hlc {
-        let at = self.0.binary_search_by_key(&node, |(of, _)| *of);
-        at.map_or(Hlc::ZERO, |at| self.0[at].1)
-    }
-
     /// Of a write with stamp `by` over one with stamp `before`, which was made over `older`.
     fn over(older: &CausalHistory, before: &Stamp, by: &Stamp) -> CausalHistory {
-        // The commonest case, a row that one node writes, allocates nothing.
-        let other = |node: &NodeId| writer(by) != Some(*node);
-        let mut history = older.clone();
-        history.0.retain(|(node, _)| other(node));
-        if let Some(node) = writer(before).filter(other) {
-            match history.0.binary_search_by_key(&node, |(of, _)| *of) {
-                Ok(at) => history.0[at].1 = history.0[at].1.max(before.hlc),
-                Err(at) => history.0.insert(at, (node, before.hlc)),
+        let replaced = writer(before).map(|node| (node, before.hlc));
+        let mut history = ClockMap::new();
+        for (node, hlc) in older.0.iter().chain(replaced) {
+            if writer(by) != Some(node) {
+                history.raise(node, hlc);
             }
         }
-        history
+        CausalHistory(history)
     }
 }
 
@@ -65,7 +57,7 @@ impl State {
         match writer(other) {
             None => write.marker.strong_version >= other.strong_version,
             node if node == writer(&write.marker) => write.marker.hlc > other.hlc,
-            Some(node) => write.val.lineage.get(node) >= other.hlc,
+            Some(node) => write.val.lineage.0.get(node) >= other.hlc,
         }
     }
 
@@ -87,15 +79,18 @@ impl State {
 /// Stands in a register's state, in order of the nodes.
 impl Encode for CausalHistory {
     fn encode(&self, out: &mut Encoder) {
-        out.list(self.0.iter().map(|(node, hlc)| (u64::from(node.0), *hlc)));
+        out.list(self.0.iter().map(|(node, hlc)| (u64::from(node.0), hlc)));
     }
     fn decode(input: &mut Decoder) -> Decoded<CausalHistory> {
-        let node = |number| u16::try_from(number).ok().map(NodeId);
-        let writes = input.map("lineage", node)?;
-        match writes.iter().all(|(_, hlc)| *hlc > Hlc::ZERO) {
-            true => Ok(CausalHistory(writes)),
-            false => Err(DecodeError::Malformed { what: "lineage" }),
-        }
+        let mut history = ClockMap::new();
+        input.pairs("lineage", |node, hlc: Hlc| match u16::try_from(node) {
+            Ok(node) if hlc > Hlc::ZERO => {
+                history.raise(NodeId(node), hlc);
+                true
+            }
+            _ => false,
+        })?;
+        Ok(CausalHistory(history))
     }
 }
 
