@@ -82,6 +82,32 @@ const ENCODED_TYPICALLY: usize = 512;
 /// A decoder reserves memory for at most this many items of a list before it has read them.
 const LIST_ITEMS_RESERVED_MAX: usize = 16;
 
+/// Copies bytes that will be cloned.
+///
+/// `Bytes::copy_from_slice` allocates the reference count separately, at the first clone. For short strings, this function puts
+/// the count and the bytes into one allocation. The padding is about as large as the separate count would be.
+pub(crate) fn shared_copy(bytes: &[u8]) -> Bytes {
+    fn padded<const N: usize>(bytes: &[u8]) -> Bytes {
+        let mut array = [0_u8; N];
+        array[..bytes.len()].copy_from_slice(bytes);
+        let mut shared = Bytes::from_owner(array);
+        shared.truncate(bytes.len());
+        shared
+    }
+    // With the count, each size is a size class of common allocators.
+    match bytes.len() {
+        1..=24 => padded::<24>(bytes),
+        25..=40 => padded::<40>(bytes),
+        41..=72 => padded::<72>(bytes),
+        73..=104 => padded::<104>(bytes),
+        105..=152 => padded::<152>(bytes),
+        153..=184 => padded::<184>(bytes),
+        185..=216 => padded::<216>(bytes),
+        217..=248 => padded::<248>(bytes),
+        _ => Bytes::copy_from_slice(bytes),
+    }
+}
+
 /// Builds an encoding.
 pub struct Encoder {
     out: Vec<u8>,
@@ -103,11 +129,11 @@ impl Encoder {
         encoder
     }
 
-    /// The bytes, in memory of just their size: some are kept for long.
+    /// Returns the bytes without the spare capacity, because some encodings are kept for a long time.
     pub fn finish(self) -> Bytes {
         match self.out.len() <= ENCODED_TYPICALLY {
             // Allocators take longer to shrink a small allocation than to make one.
-            true => Bytes::copy_from_slice(&self.out),
+            true => shared_copy(&self.out),
             false => self.out.into_boxed_slice().into(),
         }
     }
@@ -256,22 +282,24 @@ impl Decoder {
     /// # Errors
     /// Malformed when it is too long or over 64 bits.
     pub fn number(&mut self, what: &'static str) -> Decoded<u64> {
-        let mut value: u64 = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8(what)?;
+        let (mut value, mut used, mut is_valid) = (0_u64, 0, false);
+        for (index, byte) in self.input[self.at..].iter().take(10).enumerate() {
+            used = index + 1;
             let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
+            if index == 9 && bits > 1 {
                 break;
             }
-            value |= bits << shift;
+            value |= bits << (7 * index);
             if byte & 0x80 == 0 {
-                if byte == 0 && shift > 0 {
-                    break;
-                }
-                return Ok(value);
+                is_valid = *byte != 0 || index == 0;
+                break;
             }
         }
-        Err(DecodeError::Malformed { what })
+        self.at += used;
+        match is_valid {
+            true => Ok(value),
+            false => Err(DecodeError::Malformed { what }),
+        }
     }
 
     /// A number that must fit a smaller type.
@@ -294,7 +322,7 @@ impl Decoder {
     /// Reads a byte string into its own allocation, which does not keep the input alive.
     fn copied_bytes(&mut self, what: &'static str) -> Decoded<Bytes> {
         let range = self.skip_bytes(what)?;
-        Ok(Bytes::copy_from_slice(&self.input[range]))
+        Ok(shared_copy(&self.input[range]))
     }
 
     /// Moves past a byte string, and returns its position in the input.
@@ -566,6 +594,14 @@ mod tests {
                 out.number(value);
                 prop_assert_eq!(&out.finish()[..], &bytes[..bytes.len() - input.rest().len()]);
             }
+        }
+    }
+
+    #[test]
+    fn shared_copy_keeps_the_bytes_at_every_length() {
+        let bytes: Vec<u8> = (1..=u8::MAX).collect();
+        for length in 0..=bytes.len() {
+            assert_eq!(shared_copy(&bytes[..length])[..], bytes[..length]);
         }
     }
 

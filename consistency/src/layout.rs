@@ -18,6 +18,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
+use crate::codec::shared_copy;
 use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::quorum::ReplicaSet;
 use crate::version::{Origin, Seq};
@@ -179,7 +180,10 @@ pub fn shards_with(shard: ShardId) -> RangeInclusive<ShardId> {
 
 /// Where stands a log entry.
 pub fn entry(shard: ShardId, origin: Origin, seq: Seq) -> Bytes {
-    named(&[&log(shard, origin), &seq.to_be_bytes()])
+    let mut key = [0; 18];
+    key[..10].copy_from_slice(&log(shard, origin));
+    key[10..].copy_from_slice(&seq.to_be_bytes());
+    shared_copy(&key)
 }
 
 /// Where stands a conflict.

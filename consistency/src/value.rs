@@ -38,7 +38,7 @@ use bytes::Bytes;
 use crdts::{CmRDT, CvRDT, LWWReg, VClock};
 
 use crate::clock::Hlc;
-use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder, shared_copy};
 use crate::topology::ValueType;
 use crate::version::{Ballot, Dot, Origin, Stamp};
 
@@ -236,7 +236,7 @@ impl State {
     /// other types a digest of the state. Equal states have equal etags.
     pub fn etag(&self) -> Bytes {
         match self {
-            State::Register(register) => Bytes::copy_from_slice(&register.marker.ordered_bytes()),
+            State::Register(register) => shared_copy(&register.marker.ordered_bytes()),
             State::Siblings(siblings) => siblings.version(),
             _ => Bytes::copy_from_slice(&self.digest().to_be_bytes()),
         }
