@@ -3843,6 +3843,53 @@ pub struct MergePageReply {
     #[prost(uint32, tag = "1")]
     pub rows: u32,
 }
+/// A request for the logged changes of one keyspace, or of one part of a keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadLogRequest {
+    /// The name of the keyspace. It cannot be of type `keys`.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The cursor of the previous reply. If it is empty, the reply contains only the current position.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+}
+/// One page of logged changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadLogReply {
+    /// About 1 MiB of changes in timestamp order, in an internal format that differs from that of ReadShard. `rows`
+    /// is the number of changes, and can exceed 1000. Absent if there are no changes.
+    #[prost(message, optional, tag = "1")]
+    pub changes: ::core::option::Option<ShardPage>,
+    /// The position after this page, valid at any node.
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Whether more changes are available immediately.
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    /// The cursor has passed every change up to and including this Unix time in milliseconds, and every replica has
+    /// stored those changes.
+    #[prost(uint64, tag = "4")]
+    pub through_ms: u64,
+    /// The nodes that the stream is waiting for, as in ChangesReply.
+    #[prost(string, repeated, tag = "5")]
+    pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Periods in which writes were lost. Each period is reported once.
+    #[prost(message, repeated, tag = "6")]
+    pub lost: ::prost::alloc::vec::Vec<LostWrites>,
+}
+/// A period during which a region acknowledged writes that have since been lost.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostWrites {
+    /// The name of the region.
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    /// The start of the period, as Unix time in milliseconds. 0 if it is unknown.
+    #[prost(uint64, tag = "2")]
+    pub from_ms: u64,
+    /// The end of the period, as Unix time in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub to_ms: u64,
+}
 /// The state of a node, which determines whether it votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4229,6 +4276,27 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "ReadShard"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns the changes that were logged after a cursor, for a continuous backup. It reads the change stream at
+        /// level stable, but returns the changes in an internal format and does not wait for changes. A node that cannot
+        /// serve the cursor returns NOT_HERE or CURSOR_TOO_OLD; try another node.
+        pub async fn read_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadLogRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadLogReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/ReadLog");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "ReadLog"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Merges a page from ReadShard into the existing data. The page can come from this cluster or another. The
         /// call is idempotent, so you can retry it at any node, even after an unknown outcome.
         pub async fn merge_page(
@@ -4454,6 +4522,15 @@ pub mod admin_server {
             tonic::Response<Self::ReadShardStream>,
             tonic::Status,
         > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the changes that were logged after a cursor, for a continuous backup. It reads the change stream at
+        /// level stable, but returns the changes in an internal format and does not wait for changes. A node that cannot
+        /// serve the cursor returns NOT_HERE or CURSOR_TOO_OLD; try another node.
+        async fn read_log(
+            &self,
+            request: tonic::Request<super::ReadLogRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadLogReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Merges a page from ReadShard into the existing data. The page can come from this cluster or another. The
@@ -4858,6 +4935,49 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/ReadLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadLogSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ReadLogRequest>
+                    for ReadLogSvc<T> {
+                        type Response = super::ReadLogReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::read_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5856,6 +5976,9 @@ pub struct PeerChangesRequest {
     /// The rebalancing stage of `until`, which an encoded causal context does not contain.
     #[prost(uint64, tag = "7")]
     pub until_stage: u64,
+    /// Whether each change's value is the encoded change as it was logged, for Admin.ReadLog. Since stored format 3.
+    #[prost(bool, tag = "8")]
+    pub log: bool,
 }
 /// The reply to a PeerChangesRequest: a page or an error.
 #[derive(Clone, PartialEq, ::prost::Message)]
