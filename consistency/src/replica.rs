@@ -41,6 +41,7 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `step.rs` | `Turn`: the writes and effects of the current step |
+//! | `step/writes.rs` | The sorted writes of the current step |
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
 //! | `pending.rs` | Requests in progress, called jobs |
 //! | `shard.rs` | The in-memory state of one shard, including its log positions |
@@ -123,8 +124,8 @@ pub use sessions::resolved::{ChangeLevel, Resolved};
 use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
-use step::Turn;
 pub(crate) use step::damaged;
+use step::{Turn, TurnBuffers};
 
 /// What a replica is told about itself.
 #[derive(Clone, Debug)]
@@ -236,6 +237,7 @@ pub struct Replica {
     timers: BTreeSet<(Duration, Timer)>,
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
+    buffers: TurnBuffers,
 
     // The state of each folder. Its fields are private to that folder.
     strong: strong::StrongState,
@@ -298,6 +300,7 @@ impl Replica {
             timers: BTreeSet::new(),
             woken_for: None,
             damage: None,
+            buffers: TurnBuffers::default(),
         };
         Ok(replica.restored(reader)?)
     }

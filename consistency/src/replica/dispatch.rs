@@ -98,6 +98,7 @@ impl Replica {
     ) {
         let now = self.time_of(now, &event);
         let mut turn = Turn::new(now, reader);
+        turn.reuse(std::mem::take(&mut self.buffers));
         if let Some(BackgroundTask(timer)) = task {
             self.on_timer(&mut turn, timer);
         }
@@ -178,7 +179,7 @@ impl Replica {
                 turn.say(Effect::Wake(at));
             }
         }
-        turn.finish(self.store_sequence, effects);
+        self.buffers = turn.finish(self.store_sequence, effects);
     }
 
     fn on_received(&mut self, turn: &mut Turn<'_>, envelope: Envelope) {

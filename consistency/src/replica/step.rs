@@ -1,8 +1,10 @@
 //! The working state of one step: the time, the view of the store, and the writes, effects and internal events produced
 //! so far.
 
+mod writes;
+
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::ops::ControlFlow;
 
@@ -16,6 +18,18 @@ use crate::port::{Damaged, Family, Reader, Write};
 use crate::version::Origin;
 
 use super::internal_events::InternalEvent;
+use writes::Writes;
+
+/// The capacity of each buffer that is kept for the next step. A larger step is rare, and its memory is freed.
+const BUFFERED_ITEMS_MAX: usize = 64;
+
+/// The empty collections that one step leaves for the next, which then does not have to allocate them.
+#[derive(Debug, Default)]
+pub(crate) struct TurnBuffers {
+    moved: Vec<(ShardId, Origin)>,
+    said: Vec<Effect>,
+    internal_events: BTreeSet<InternalEvent>,
+}
 
 /// The working area of one step. Writes come before everything that is said.
 pub(crate) struct Turn<'a> {
@@ -23,7 +37,7 @@ pub(crate) struct Turn<'a> {
     pub(crate) now: Now,
     /// Storage as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
-    written: BTreeMap<(Family, Bytes), Option<Bytes>>,
+    written: Writes,
     /// Logs of which this step holds more or less than before.
     moved: Vec<(ShardId, Origin)>,
     /// Whether a row was read that this step wrote.
@@ -39,7 +53,7 @@ impl<'a> Turn<'a> {
         Turn {
             now,
             reader,
-            written: BTreeMap::new(),
+            written: Writes::default(),
             moved: Vec::new(),
             showed_own: Cell::new(false),
             counted: false,
@@ -48,9 +62,16 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Lets a new step use the buffers that [`Turn::finish`] returned.
+    pub(crate) fn reuse(&mut self, buffers: TurnBuffers) {
+        self.moved = buffers.moved;
+        self.said = buffers.said;
+        self.internal_events = buffers.internal_events;
+    }
+
     /// Reads, this step's own writes included.
     pub(crate) fn get(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>, Damaged> {
-        match self.written.get(&(family, key.clone())) {
+        match self.written.get(family, key) {
             Some(value) => {
                 self.showed_own.set(true);
                 Ok(value.clone())
@@ -82,8 +103,8 @@ impl<'a> Turn<'a> {
         if from >= to {
             return Ok(());
         }
-        let range = (family, from.clone())..(family, to.clone());
-        let mut own = order.arrange(self.written.range(range)).peekable();
+        let own = self.written.range(family, from, to);
+        let mut own = order.arrange(own).peekable();
         if own.peek().is_some() {
             self.showed_own.set(true);
         }
@@ -92,7 +113,7 @@ impl<'a> Turn<'a> {
             .scan_ordered(family, from, Some(to), order, &mut |key, stored| {
                 flow = visit_before(&mut own, order, Some(key), visit);
                 flow?;
-                flow = match own.next_if(|((_, name), _)| name == key) {
+                flow = match own.next_if(|(name, _)| name[..] == *key) {
                     Some((_, None)) => ControlFlow::Continue(()),
                     Some((_, Some(written))) => visit(key, written.clone()),
                     None => visit(key, stored),
@@ -127,12 +148,19 @@ impl<'a> Turn<'a> {
 
     /// Writes bytes.
     pub(crate) fn put(&mut self, family: Family, key: Bytes, value: Bytes) {
-        self.written.insert((family, key), Some(value));
+        let value = Some(value);
+        self.write(Write { family, key, value });
     }
 
     /// Deletes a record.
     pub(crate) fn delete(&mut self, family: Family, key: Bytes) {
-        self.written.insert((family, key), None);
+        let value = None;
+        self.write(Write { family, key, value });
+    }
+
+    /// Writes or deletes a record.
+    pub(crate) fn write(&mut self, write: Write) {
+        self.written.insert(write);
     }
 
     /// How far a log is held is written with this step.
@@ -146,8 +174,8 @@ impl<'a> Turn<'a> {
     }
 
     /// The logs that moved in this step.
-    pub(crate) fn take_moved(&mut self) -> Vec<(ShardId, Origin)> {
-        std::mem::take(&mut self.moved)
+    pub(crate) fn take_moved(&mut self) -> impl Iterator<Item = (ShardId, Origin)> {
+        self.moved.drain(..)
     }
 
     /// Whether this step read a row that it wrote itself: what it shows is not durable yet.
@@ -157,7 +185,7 @@ impl<'a> Turn<'a> {
 
     /// Whether this step wrote or deleted a record.
     pub(crate) fn wrote(&self, family: Family, key: &Bytes) -> bool {
-        self.written.contains_key(&(family, key.clone()))
+        self.written.get(family, key).is_some()
     }
 
     /// Whether this step wrote anything yet.
@@ -205,7 +233,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes first, then what was said.
-    pub(crate) fn finish(self, store_sequence: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn finish(mut self, store_sequence: u64, effects: &mut Vec<Effect>) -> TurnBuffers {
         debug_assert!(
             self.internal_events.is_empty(),
             "internal events must be handled in the step that queued them"
@@ -215,22 +243,25 @@ impl<'a> Turn<'a> {
             "log positions must be stored in the step that changed them"
         );
         if !self.written.is_empty() {
-            let writes = self
-                .written
-                .into_iter()
-                .map(|((family, key), value)| Write { family, key, value });
-            effects.push(Effect::Persist(writes.collect()));
+            effects.push(Effect::Persist(self.written.into_list()));
             effects.push(Effect::StoreSequence {
                 sequence: store_sequence,
                 counted: self.counted,
             });
         }
-        effects.extend(self.said);
+        effects.append(&mut self.said);
+        self.said.shrink_to(BUFFERED_ITEMS_MAX);
+        self.moved.shrink_to(BUFFERED_ITEMS_MAX);
+        TurnBuffers {
+            moved: self.moved,
+            said: self.said,
+            internal_events: self.internal_events,
+        }
     }
 }
 
 /// One of the writes of a step.
-type OwnWrite<'a> = (&'a (Family, Bytes), &'a Option<Bytes>);
+type OwnWrite<'a> = (&'a Bytes, &'a Option<Bytes>);
 
 /// Visits the writes in `rest` that a scan reaches before `end`, or all of them if `end` is `None`.
 fn visit_before<'a>(
@@ -239,8 +270,8 @@ fn visit_before<'a>(
     end: Option<&[u8]>,
     visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    while let Some(((_, name), written)) =
-        rest.next_if(|((_, name), _)| end.is_none_or(|end| order.precedes(name, end)))
+    while let Some((name, written)) =
+        rest.next_if(|(name, _)| end.is_none_or(|end| order.precedes(name, end)))
     {
         if let Some(written) = written {
             visit(name, written.clone())?;

@@ -165,7 +165,7 @@ impl Replica {
 
     /// Writes down how far the logs are held that moved in this step, with those of neighbouring shards.
     pub(crate) fn store_moved_logs(&self, turn: &mut Turn<'_>) {
-        let places = turn.take_moved().into_iter();
+        let places = turn.take_moved();
         let places = places.map(|(shard, origin)| (layout::shards_with(shard), origin));
         let mut places: Vec<_> = places.collect();
         places.dedup();
