@@ -42,6 +42,7 @@
 //! | --- | --- |
 //! | `step.rs` | `Turn`: the writes and effects of the current step |
 //! | `step/writes.rs` | The sorted writes of the current step |
+//! | `bookkeeping.rs` | Storing log positions and the store sequence, once per step or per batch |
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
 //! | `pending.rs` | Requests in progress, called jobs |
 //! | `shard.rs` | The in-memory state of one shard, including its log positions |
@@ -63,6 +64,7 @@
 mod admission;
 mod audit;
 mod batches;
+mod bookkeeping;
 mod damage;
 mod dispatch;
 mod eventual;
@@ -227,6 +229,7 @@ pub struct Replica {
     time: time::Time,
     random: Random,
     store_sequence: u64,
+    bookkeeping: bookkeeping::Bookkeeping,
     shards: BTreeMap<ShardId, Shard>,
     tally: tally::Tally,
     peers: BTreeMap<NodeId, Peer>,
@@ -290,6 +293,7 @@ impl Replica {
             batches: BatchSizes::default(),
             random: Random::new(seed),
             store_sequence: stored.sequence,
+            bookkeeping: bookkeeping::Bookkeeping::default(),
             shards: stored.shards,
             tally: tally::Tally::default(),
             peers: stored.peers,

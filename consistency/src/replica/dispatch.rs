@@ -153,7 +153,6 @@ impl Replica {
     /// Writes what goes with every step, and hands the effects over.
     fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
         self.tally.count_later(turn.moved());
-        self.store_moved_logs(&mut turn);
         // A store from which anything was ever heard holds something: an empty one was lost.
         let begins = self.store_sequence == 0;
         if (turn.has_written() || turn.has_said() || begins || self.sessions.listens())
@@ -169,8 +168,7 @@ impl Replica {
         if turn.has_written() {
             self.store_closed_timestamps(&mut turn);
             self.store_sequence += 1;
-            let sequence = self.store_sequence.to_record();
-            turn.put(Family::Meta, layout::SEQUENCE.into(), sequence);
+            self.store_bookkeeping(&mut turn);
         }
         let next = self.timers.first().map(|(at, _)| *at);
         if next != self.woken_for {

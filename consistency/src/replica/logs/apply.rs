@@ -18,7 +18,6 @@ use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::logs::append::last_of;
-use crate::replica::shard::LogStates;
 use crate::replica::step::Turn;
 
 impl Replica {
@@ -160,28 +159,6 @@ impl Replica {
             log.applied = seq;
             log.hlc = hlc;
             turn.move_log(shard, origin);
-        }
-    }
-
-    /// Writes down how far the logs are held that moved in this step, with those of neighbouring shards.
-    pub(crate) fn store_moved_logs(&self, turn: &mut Turn<'_>) {
-        let places = turn.take_moved();
-        let places = places.map(|(shard, origin)| (layout::shards_with(shard), origin));
-        let mut places: Vec<_> = places.collect();
-        places.dedup();
-        for (shards, origin) in places {
-            let key = layout::log_states(&shards, origin);
-            let mut states = Vec::with_capacity(layout::LOGS_TOGETHER.into());
-            let omitted = self.rules.broken(Mutant::GroupOmitsLastShard);
-            let omitted = omitted.then_some(*shards.end());
-            for (shard, held) in self
-                .shards
-                .range(shards)
-                .filter(|it| Some(*it.0) != omitted)
-            {
-                states.extend(held.logs.get(&origin).map(|log| (shard.index, *log)));
-            }
-            turn.store(Family::Meta, key, &LogStates(states));
         }
     }
 

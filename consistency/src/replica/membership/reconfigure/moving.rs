@@ -453,6 +453,7 @@ impl Replica {
 
     /// Holds a shard no more. A node that has left the cluster keeps the records: an operator may want what only it had.
     fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        self.store_deferred_bookkeeping(turn);
         self.forget_deleted(shard);
         for origin in self.logs.origins().to_vec() {
             self.drop_uncommitted(shard, origin, u64::MAX);

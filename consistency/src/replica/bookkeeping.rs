@@ -1,0 +1,96 @@
+//! The records that nearly every writing step changes: the log positions and the store sequence.
+//!
+//! They must be in the same atomic batch as the entries and rows that they describe. By default, each step writes them. A caller
+//! that combines several steps into one batch can instead collect them once per batch, because only their last values count.
+//! No step reads these records, so the steps behave the same in both cases.
+
+use std::collections::BTreeSet;
+
+use crate::codec::Encode;
+use crate::key::ShardId;
+use crate::layout;
+use crate::mutants::Mutant;
+use crate::port::{Family, Write};
+use crate::version::Origin;
+
+use super::Replica;
+use super::shard::LogStates;
+use super::step::Turn;
+
+/// The records that are out of date in the store.
+#[derive(Debug, Default)]
+pub(super) struct Bookkeeping {
+    /// Whether the caller collects the records.
+    is_deferred: bool,
+    /// The first shard and the origin of each record of log positions.
+    log_positions: BTreeSet<(ShardId, Origin)>,
+    store_sequence: bool,
+}
+
+impl Replica {
+    /// Makes all later steps omit the log positions and the store sequence from their writes.
+    ///
+    /// The caller must then end each atomic batch with the writes of [`Replica::take_bookkeeping`]. A batch without them corrupts
+    /// the store. A step that changes anything still emits at least one write.
+    pub fn defer_bookkeeping(&mut self) {
+        self.bookkeeping.is_deferred = true;
+    }
+
+    /// The writes that steps have omitted since the last call. See [`Replica::defer_bookkeeping`].
+    #[must_use]
+    pub fn take_bookkeeping(&mut self) -> Vec<Write> {
+        let mut writes = Vec::new();
+        self.write_bookkeeping(|write| writes.push(write));
+        writes
+    }
+
+    /// Ends a step that has written something or moved a log.
+    pub(crate) fn store_bookkeeping(&mut self, turn: &mut Turn<'_>) {
+        for (shard, origin) in turn.take_moved() {
+            let first = *layout::shards_with(shard).start();
+            self.bookkeeping.log_positions.insert((first, origin));
+        }
+        self.bookkeeping.store_sequence = true;
+        // A step without writes would look like a read, whose effects need not wait for a sync.
+        if !self.bookkeeping.is_deferred || !turn.has_written() {
+            self.write_bookkeeping(|write| turn.write(write));
+        }
+    }
+
+    /// Writes the records that earlier steps have omitted, while the state that they describe is still in memory.
+    pub(crate) fn store_deferred_bookkeeping(&mut self, turn: &mut Turn<'_>) {
+        self.write_bookkeeping(|write| turn.write(write));
+    }
+
+    fn write_bookkeeping(&mut self, mut write: impl FnMut(Write)) {
+        while let Some((first, origin)) = self.bookkeeping.log_positions.pop_first() {
+            write(self.log_positions_record(first, origin));
+        }
+        if std::mem::take(&mut self.bookkeeping.store_sequence) {
+            write(Write {
+                family: Family::Meta,
+                key: layout::SEQUENCE.into(),
+                value: Some(self.store_sequence.to_record()),
+            });
+        }
+    }
+
+    /// The positions of an origin's logs in the shards that share a record with `first`.
+    fn log_positions_record(&self, first: ShardId, origin: Origin) -> Write {
+        let shards = layout::shards_with(first);
+        let key = layout::log_states(&shards, origin);
+        let omitted = self.rules.broken(Mutant::GroupOmitsLastShard);
+        let omitted = omitted.then_some(*shards.end());
+        let mut states = Vec::with_capacity(layout::LOGS_TOGETHER.into());
+        for (shard, held) in self.shards.range(shards) {
+            if Some(*shard) != omitted {
+                states.extend(held.logs.get(&origin).map(|log| (shard.index, *log)));
+            }
+        }
+        Write {
+            family: Family::Meta,
+            key,
+            value: Some(LogStates(states).to_record()),
+        }
+    }
+}
