@@ -46,6 +46,7 @@
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
 //! | `pending.rs` | Requests in progress, called jobs |
 //! | `shard.rs` | The in-memory state of one shard, including its log positions |
+//! | `own_entries.rs` | The uncommitted entries of one shard |
 //! | `seals.rs` | The promised and accepted ballots for each writer's logs |
 //! | `tally.rs` | Totals and digests across all shards |
 //! | `peer.rs` | The state of one peer |
@@ -72,6 +73,7 @@ mod internal_events;
 mod logs;
 mod maintenance;
 mod membership;
+mod own_entries;
 mod peer;
 mod pending;
 mod random;

@@ -16,12 +16,12 @@ use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
 use crate::quorum::ReplicaSet;
 use crate::quorum::Voters;
-use crate::record::Entry;
 use crate::register::Watermark;
 use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
+use super::own_entries::OwnEntries;
 use super::peer::LaggingShard;
 use super::pending::JobId;
 use super::seals::Seals;
@@ -171,7 +171,7 @@ pub(crate) struct Shard {
     pub(crate) epoch: ShardEpoch,
     pub(crate) logs: BTreeMap<Origin, LogState>,
     /// Own entries that are logged but not committed in the region yet.
-    pub(crate) uncommitted: BTreeMap<(Origin, Seq), Entry>,
+    pub(crate) uncommitted: OwnEntries,
     /// How far each replica holds each log durably, as far as it said so.
     pub(crate) acknowledged: BTreeMap<(Origin, NodeId), Seq>,
     /// How far each own log was pushed to each replica of the region.
@@ -206,7 +206,7 @@ impl Shard {
             placement,
             epoch: ShardEpoch::default(),
             logs: BTreeMap::new(),
-            uncommitted: BTreeMap::new(),
+            uncommitted: OwnEntries::default(),
             acknowledged: BTreeMap::new(),
             pushed: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -365,12 +365,6 @@ impl Shard {
         let ends = self.ends.iter();
         let unreached = ends.filter(move |it| self.applied(*it.0) < *it.1 && counts(it.0.node));
         unreached.map(|it| *it.0)
-    }
-
-    /// The first entry of an own log that is not committed in the region yet.
-    pub(crate) fn first_uncommitted(&self, origin: Origin) -> Option<Seq> {
-        let mut entries = self.uncommitted.range((origin, 0)..=(origin, Seq::MAX));
-        entries.next().map(|((_, seq), _)| *seq)
     }
 
     /// Whether a reply to one of these own entries waits for other regions to hold it.

@@ -444,18 +444,20 @@ impl Replica {
             })
     }
 
-    /// What own entries change in a row that are not committed in the region yet.
+    /// Changes that together contain all uncommitted writes of this node to a counter or a quota.
     pub(crate) fn uncommitted_changes<'a>(
         &'a self,
         row: &'a Row,
     ) -> impl Iterator<Item = &'a Change> {
         let uncommitted = self.shards.get(&row.shard()).map(|held| &held.uncommitted);
         let uncommitted = uncommitted.filter(|_| !self.rules.broken(Mutant::UncommittedNotCounted));
-        let entries = uncommitted.into_iter().flat_map(|entries| entries.values());
+        let changes = uncommitted
+            .into_iter()
+            .flat_map(move |it| it.totals_of(row));
         let only_first = self.rules.broken(Mutant::OnlyFirstUncommittedChangeSeen);
-        let per_entry = if only_first { 1 } else { usize::MAX };
-        let changes = entries.flat_map(move |entry| entry.changes.iter().take(per_entry));
-        changes.filter(move |change| change.row == *row)
+        changes
+            .filter(move |(position, _)| *position == 0 || !only_first)
+            .map(|(_, change)| change)
     }
 
     pub(crate) fn next_seq(&self, shard: ShardId, origin: Origin) -> Seq {

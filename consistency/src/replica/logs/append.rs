@@ -5,13 +5,12 @@
 //! entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a majority has
 //! stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
@@ -25,6 +24,7 @@ use crate::request::{Level, Reason, Refusal};
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::internal_events::InternalEvent;
+use crate::replica::own_entries::OwnEntry;
 use crate::replica::pending::Jobs;
 use crate::replica::shard::{PendingReply, PushProgress, Shard};
 use crate::replica::step::{Turn, damaged};
@@ -70,20 +70,17 @@ impl Replica {
             layout::entry(shard, origin, seq),
             record.clone(),
         );
-        for waiting in waiting {
-            wait_for(&mut self.jobs, held, dot, waiting);
-        }
+        wait_for(&mut self.jobs, held, dot, waiting);
+        let own = OwnEntry { seq, entry, record };
         if alone && applied + 1 == seq {
             // Committed as it is written, as most entries are: it need not be remembered first.
-            let records = vec![(entry.hlc, record)];
-            let entries = BTreeMap::from([(seq, entry)]);
-            return self.commit(turn, shard, origin, entries, records);
+            return self.commit(turn, shard, origin, &[own]);
         }
         self.logs
             .uncommitted
-            .insert(entry.hlc, shard, dot, record.len());
+            .insert(own.entry.hlc, shard, dot, own.record.len());
         turn.move_log(shard, origin);
-        held.uncommitted.insert((origin, seq), entry);
+        held.uncommitted.push(origin, own);
         if alone {
             self.commit_own(turn, shard, origin, seq);
         } else {
@@ -114,7 +111,7 @@ impl Replica {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        wait_for(&mut self.jobs, held, dot, waiting);
+        wait_for(&mut self.jobs, held, dot, vec![waiting]);
         self.release(turn, shard, dot.origin, dot.seq..=dot.seq);
         self.ship_again(turn, shard, dot);
     }
@@ -146,8 +143,7 @@ impl Replica {
             return;
         }
         let first = upto + 1;
-        let range = held.uncommitted.range((origin, first)..=(origin, logged));
-        let records = range.map(|(_, entry)| entry.to_record());
+        let records = held.uncommitted.records((origin, first)..=(origin, logged));
         let entries = first_piece(records, self.batches.push_bytes);
         if entries.is_empty() {
             return;
@@ -231,8 +227,7 @@ impl Replica {
         upto: Seq,
     ) {
         let entries = self.take_uncommitted(shard, origin, upto);
-        let records = entries.values().map(|e| (e.hlc, e.to_record())).collect();
-        self.commit(turn, shard, origin, entries, records);
+        self.commit(turn, shard, origin, &entries);
     }
 
     /// Applies and ships this node's next committed entries, and replies to their clients.
@@ -244,16 +239,17 @@ impl Replica {
         turn: &mut Turn<'_>,
         shard: ShardId,
         origin: Origin,
-        mut entries: BTreeMap<Seq, Entry>,
-        records: Vec<(Hlc, Bytes)>,
+        entries: &[OwnEntry],
     ) {
-        let ends = (entries.first_key_value(), entries.last_key_value());
-        let (Some((&first, _)), Some((&upto, _))) = ends else {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
-        self.apply_up_to(turn, shard, origin, upto, &mut entries);
-        self.ship(turn, shard, origin, first, records);
-        self.release(turn, shard, origin, first..=upto);
+        self.apply_entries(turn, shard, origin, last.seq, |seq| {
+            let at = entries.binary_search_by_key(&seq, |it| it.seq).ok()?;
+            Some(&entries[at].entry)
+        });
+        self.ship(turn, shard, origin, entries);
+        self.release(turn, shard, origin, first.seq..=last.seq);
         turn.emit(InternalEvent::Committed(shard));
     }
 
@@ -269,27 +265,20 @@ impl Replica {
         if !dropped.is_empty() && !self.rules.broken(Mutant::PushesHideUnshipped) {
             self.peers.values_mut().for_each(|it| it.skip_push());
         }
-        dropped
+        dropped.into_iter().map(|it| (it.seq, it.entry)).collect()
     }
 
-    fn take_uncommitted(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        upto: Seq,
-    ) -> BTreeMap<Seq, Entry> {
-        let mut taken = BTreeMap::new();
+    fn take_uncommitted(&mut self, shard: ShardId, origin: Origin, upto: Seq) -> Vec<OwnEntry> {
+        let mut taken = Vec::new();
         let Some(held) = self.shards.get_mut(&shard) else {
             return taken;
         };
-        while let Some(seq) = held.first_uncommitted(origin).filter(|seq| *seq <= upto) {
-            let Some(entry) = held.uncommitted.remove(&(origin, seq)) else {
-                break;
-            };
+        while let Some(own) = held.uncommitted.pop_first(origin, upto) {
+            let (hlc, seq) = (own.entry.hlc, own.seq);
             self.logs
                 .uncommitted
-                .remove(entry.hlc, shard, Dot { origin, seq });
-            taken.insert(seq, entry);
+                .remove(hlc, shard, Dot { origin, seq });
+            taken.push(own);
         }
         taken
     }
@@ -302,50 +291,60 @@ impl Replica {
         origin: Origin,
         seqs: RangeInclusive<Seq>,
     ) {
-        let Some(held) = self.shards.get_mut(&shard) else {
-            return;
-        };
-        let (first, last) = (*seqs.start(), held.applied(origin).min(*seqs.end()));
-        if first > last {
-            return;
-        }
-        let mut ready = Vec::new();
-        let waited_for = held.waiting.range((origin, first)..=(origin, last));
-        let seqs: Vec<Seq> = waited_for.map(|((_, seq), _)| *seq).collect();
-        for seq in seqs {
+        let mut next = *seqs.start();
+        while let Some(held) = self.shards.get_mut(&shard) {
+            let last = held.applied(origin).min(*seqs.end());
+            if next > last {
+                return;
+            }
+            let mut awaited = held.waiting.range_mut((origin, next)..=(origin, last));
+            let Some((&(_, seq), waiting)) = awaited.next() else {
+                return;
+            };
+            let mut done = std::mem::take(waiting);
             let mut regions = durable_regions(held, self.me.region, origin, seq);
             if self.rules.broken(Mutant::RegionsAssumed) {
                 regions = held.holders().regions().keys().copied().collect();
             }
-            let Some(waiting) = held.waiting.get_mut(&(origin, seq)) else {
-                continue;
+            let needs_more = |it: &mut PendingReply| regions.len() <= usize::from(it.ack_regions);
+            let rest: Vec<PendingReply> = done.extract_if(.., needs_more).collect();
+            match rest.is_empty() {
+                true => held.waiting.remove(&(origin, seq)),
+                false => held.waiting.insert((origin, seq), rest),
             };
-            let enough = |w: &PendingReply| regions.len() > usize::from(w.ack_regions);
-            let (done, rest) = std::mem::take(waiting).into_iter().partition(enough);
-            *waiting = rest;
-            if waiting.is_empty() {
-                held.waiting.remove(&(origin, seq));
+            let regions = std::iter::repeat_n(regions, done.len());
+            for (waiting, regions) in done.into_iter().zip(regions) {
+                self.reply_durable(turn, waiting, regions);
             }
-            let done: Vec<PendingReply> = done;
-            ready.extend(done.into_iter().map(|w| (w, regions.clone())));
-        }
-        for (mut waiting, regions) in ready {
-            debug_assert!(
-                regions.len() > usize::from(waiting.ack_regions),
-                "a write must be durable in the requested regions before its reply"
-            );
-            // A strong reply names the quorum that chose it; other writes, where they are durable.
-            if let Ok(reply) = &mut waiting.result
-                && reply.level != Level::Strong
-            {
-                reply.receipt.replicas = vec![self.me.node];
-                reply.receipt.regions = regions.clone();
-                reply.receipt.durable_regions = regions;
-                let paid = self.jobs.get(&waiting.job).map_or(0, |job| job.round_trips);
-                reply.receipt.wan_round_trips = paid + u8::from(waiting.ack_regions > 0);
+            if seq == last {
+                return;
             }
-            self.finish(turn, waiting.job, waiting.result);
+            next = seq + 1;
         }
+    }
+
+    /// Replies to a write that is durable in `regions`.
+    fn reply_durable(
+        &mut self,
+        turn: &mut Turn<'_>,
+        mut waiting: PendingReply,
+        regions: Vec<RegionId>,
+    ) {
+        debug_assert!(
+            regions.len() > usize::from(waiting.ack_regions),
+            "a write must be durable in the requested regions before its reply"
+        );
+        // A strong reply names the quorum that chose it; other writes, where they are durable.
+        if let Ok(reply) = &mut waiting.result
+            && reply.level != Level::Strong
+        {
+            reply.receipt.replicas = vec![self.me.node];
+            reply.receipt.regions = regions.clone();
+            reply.receipt.durable_regions = regions;
+            let paid = self.jobs.get(&waiting.job).map_or(0, |job| job.round_trips);
+            reply.receipt.wan_round_trips = paid + u8::from(waiting.ack_regions > 0);
+        }
+        self.finish(turn, waiting.job, waiting.result);
     }
 
     /// Entries of a peer's own log arrive, pushed by the peer.
@@ -422,7 +421,7 @@ impl Replica {
             .get(&shard)
             .and_then(|held| held.logs.get(&origin))
             .map_or(0, |log| log.logged);
-        self.apply_up_to(turn, shard, origin, seq.min(logged), &mut BTreeMap::new());
+        self.apply_up_to(turn, shard, origin, seq.min(logged));
         self.progressed(turn, shard);
     }
 
@@ -549,7 +548,8 @@ impl Replica {
                     self.logs
                         .uncommitted
                         .insert(entry.hlc, *shard, dot, record.len());
-                    held.uncommitted.insert((*origin, seq), entry);
+                    held.uncommitted
+                        .push(*origin, OwnEntry { seq, entry, record });
                 }
             }
         }
@@ -564,21 +564,35 @@ pub(super) fn last_of(run: &Run) -> Seq {
 }
 
 /// As many of the entries as one push holds.
-pub(crate) fn first_piece(entries: impl Iterator<Item = Bytes>, mut room: usize) -> Vec<Bytes> {
-    let fits = |entry: &Bytes| {
+pub(crate) fn first_piece<'a>(
+    entries: impl Iterator<Item = &'a Bytes>,
+    mut room: usize,
+) -> Vec<Bytes> {
+    let fits = |entry: &&Bytes| {
         let fits = room > 0;
         room = room.saturating_sub(entry.len());
         fits
     };
-    entries.take_while(fits).collect()
+    entries.take_while(fits).cloned().collect()
 }
 
-/// Lets a reply wait for an own entry, if anybody waits for the reply.
-fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, waiting: PendingReply) {
-    if let Some(job) = jobs.get_mut(&waiting.job) {
-        job.entry = Some(dot);
-        let name = (dot.origin, dot.seq);
-        held.waiting.entry(name).or_default().push(waiting);
+/// Lets replies wait for an own entry. Drops the replies whose jobs have ended.
+fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, mut waiting: Vec<PendingReply>) {
+    waiting.retain(|it| match jobs.get_mut(&it.job) {
+        Some(job) => {
+            job.entry = Some(dot);
+            true
+        }
+        None => false,
+    });
+    if waiting.is_empty() {
+        return;
+    }
+    match held.waiting.entry((dot.origin, dot.seq)) {
+        btree_map::Entry::Vacant(place) => {
+            place.insert(waiting);
+        }
+        btree_map::Entry::Occupied(mut earlier) => earlier.get_mut().extend(waiting),
     }
 }
 

@@ -3,8 +3,6 @@
 //! The resulting rows are the *eventual view*, which eventual and session reads return. If the entries have been
 //! truncated, a shard transfer delivers their effects instead (`membership/transfer/rows.rs`).
 
-use std::collections::BTreeMap;
-
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::effect::Note;
@@ -49,7 +47,8 @@ impl Replica {
         if run.first > logged + 1 && !over_gaps {
             return false;
         }
-        let mut fresh = BTreeMap::new();
+        let first_fresh = run.first.max(applied.saturating_add(1));
+        let mut fresh = Vec::with_capacity(run.entries.len());
         for (seq, record) in (run.first..).zip(run.entries) {
             // Those in between are there already, unless the store came back shorter and had dropped them.
             if seq <= applied {
@@ -73,7 +72,7 @@ impl Replica {
                 bytes += record.len() as u64;
             }
             turn.put(Family::Log, layout::entry(shard, origin, seq), record);
-            fresh.insert(seq, entry);
+            fresh.push(entry);
             logged = logged.max(seq);
         }
         let more = logged > log.logged;
@@ -83,7 +82,10 @@ impl Replica {
             // In one batch with the entries: their places are told again should their writer forget them.
             self.store_seen_of(turn, origin.node);
         }
-        self.apply_up_to(turn, shard, origin, committed.min(logged), &mut fresh);
+        self.apply_entries(turn, shard, origin, committed.min(logged), |seq| {
+            let at = usize::try_from(seq.checked_sub(first_fresh)?).ok()?;
+            fresh.as_slice().get(at)
+        });
         if origin.node == self.me.node {
             if more {
                 self.meet_own_entries(turn, shard, origin);
@@ -110,14 +112,25 @@ impl Replica {
         }
     }
 
-    /// Applies logged entries in order; `at_hand` saves reading back what was just logged.
+    /// Applies logged entries in order.
     pub(crate) fn apply_up_to(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
         origin: Origin,
         upto: Seq,
-        at_hand: &mut BTreeMap<Seq, Entry>,
+    ) {
+        self.apply_entries(turn, shard, origin, upto, |_| None);
+    }
+
+    /// Like [`Replica::apply_up_to`], but reads an entry from the store only if `in_memory` does not return it.
+    pub(super) fn apply_entries<'a>(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+        upto: Seq,
+        in_memory: impl Fn(Seq) -> Option<&'a Entry>,
     ) {
         let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
         let Some(region) = self.topology.region_of(origin.node) else {
@@ -125,21 +138,24 @@ impl Replica {
         };
         let mut last = None;
         for seq in applied + 1..=upto {
-            let entry = match at_hand.remove(&seq) {
-                Some(entry) => Ok(Some(entry)),
-                None => turn.load(Family::Log, &layout::entry(shard, origin, seq)),
-            };
-            let entry = match entry {
-                Ok(Some(entry)) => entry,
-                Ok(None) if self.rules.broken(Mutant::EntriesOverGap) => continue,
-                Ok(None) => break,
-                Err(damage) => {
-                    self.meet_damage(turn, damage);
-                    break;
+            let stored: Entry;
+            let entry = match in_memory(seq) {
+                Some(entry) => entry,
+                None => {
+                    stored = match turn.load(Family::Log, &layout::entry(shard, origin, seq)) {
+                        Ok(Some(entry)) => entry,
+                        Ok(None) if self.rules.broken(Mutant::EntriesOverGap) => continue,
+                        Ok(None) => break,
+                        Err(damage) => {
+                            self.meet_damage(turn, damage);
+                            break;
+                        }
+                    };
+                    &stored
                 }
             };
             let _ = self.take_clock(entry.hlc);
-            self.apply_entry(turn, region, &entry);
+            self.apply_entry(turn, region, entry);
             // A learner also copies the logs of the former holder of its number.
             let is_foreign = origin.node != self.me.node
                 || (self.is_learner(shard)

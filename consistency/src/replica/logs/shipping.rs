@@ -3,7 +3,7 @@
 //! No timer repeats a push: a receiver that misses one pulls the entries (`anti_entropy.rs`). Unless a client is waiting
 //! for other regions, each region receives one copy (`relay.rs`).
 
-use bytes::Bytes;
+use std::sync::Arc;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
@@ -17,6 +17,7 @@ use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::logs::append::first_piece;
+use crate::replica::own_entries::OwnEntry;
 use crate::replica::step::Turn;
 
 impl Replica {
@@ -31,8 +32,8 @@ impl Replica {
         }
         match turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq)) {
             Ok(Some(entry)) => {
-                let record = (entry.hlc, entry.to_record());
-                self.ship(turn, shard, origin, seq, vec![record]);
+                let record = entry.to_record();
+                self.ship(turn, shard, origin, &[OwnEntry { seq, entry, record }]);
             }
             Ok(None) => {}
             Err(damage) => {
@@ -48,33 +49,26 @@ impl Replica {
         turn: &mut Turn<'_>,
         shard: ShardId,
         origin: Origin,
-        first: Seq,
-        entries: Vec<(Hlc, Bytes)>,
+        entries: &[OwnEntry],
     ) {
         debug_assert!(!entries.is_empty(), "a push must contain an entry");
         let roster = self.newest_accepted(shard);
-        let Some(held) = self.shards.get(&shard) else {
+        let first = entries.first().map(|it| it.seq);
+        let (Some(held), Some(first)) = (self.shards.get(&shard), first) else {
             return;
         };
         let committed = held.applied(origin);
         let silent = !held.is_awaited_elsewhere(origin, first..=committed);
         let others = held.other_ends(origin);
-        let committers = self.committers(shard);
-        let far = held.holders().regions().values();
-        let far = far.map(|nodes| {
-            nodes
-                .iter()
-                .copied()
-                .filter(|it| *it != self.me.node && !committers.is_some_and(|own| own.has(*it)))
-                .collect()
-        });
-        let far: Vec<Vec<NodeId>> = far.collect();
-        let records = entries.iter().map(|(_, record)| record.clone());
+        let (me, placement) = (self.me.node, Arc::clone(&held.placement));
+        let committers = placement.committers(me);
+        let is_far = |node: &NodeId| *node != me && !committers.is_some_and(|own| own.has(*node));
+        let records = entries.iter().map(|it| &it.record);
         let piece = first_piece(records, self.batches.push_bytes);
         let whole = piece.len() == entries.len();
         let mut complete = self.complete_up_to(shard, origin);
-        if let Some((last, _)) = entries.get(piece.len() - 1).filter(|_| !whole) {
-            complete = complete.min(*last);
+        if let Some(last) = entries.get(piece.len() - 1).filter(|_| !whole) {
+            complete = complete.min(last.entry.hlc);
         }
         let append = Message::Append(Append {
             shard,
@@ -90,8 +84,8 @@ impl Replica {
             term: 0,
             roster,
         });
-        for nodes in far {
-            let receivers = nodes.into_iter();
+        for nodes in placement.holders().regions().values() {
+            let receivers = nodes.iter().copied().filter(is_far);
             let receivers = receivers.filter_map(|node| self.next_push(node, complete, whole));
             let receivers: Vec<Receiver> = receivers.collect();
             match silent {

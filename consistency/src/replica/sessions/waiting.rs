@@ -58,10 +58,7 @@ impl Replica {
         };
         if node == self.me.node {
             // The clock rises along a log: the first entry of each is its oldest.
-            let first = |origin: &Origin| {
-                let name = (*origin, held.first_uncommitted(*origin)?);
-                held.uncommitted.get(&name).map(|entry| entry.hlc)
-            };
+            let first = |origin: &Origin| held.uncommitted.first(*origin).map(|it| it.entry.hlc);
             let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_word(shard));

@@ -438,7 +438,7 @@ impl Replica {
         let logged = self.held_to(shard, origin);
         if origin.node != self.me.node {
             self.cut_log(turn, shard, origin, end);
-            self.apply_up_to(turn, shard, origin, end.min(logged), &mut BTreeMap::new());
+            self.apply_up_to(turn, shard, origin, end.min(logged));
         } else if end <= logged {
             self.commit_own(turn, shard, origin, end);
         } else {

@@ -3,8 +3,6 @@
 //! A replica accepts ends only when it has the entries up to them. It can append missing entries to those that it
 //! already has, because all tails accepted since the writer's last term are prefixes of the same logs.
 
-use std::collections::BTreeMap;
-
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::message::{SealStep, Sealing, Tail};
@@ -221,7 +219,7 @@ impl Replica {
         let shard = tail.shard;
         for (origin, end) in &tail.ends {
             let upto = self.held_to(shard, *origin).min(*end);
-            self.apply_up_to(turn, shard, *origin, upto, &mut BTreeMap::new());
+            self.apply_up_to(turn, shard, *origin, upto);
         }
         let held = self.shards.get(&shard);
         held.is_some_and(|held| {
