@@ -13,8 +13,9 @@ use bytes::Bytes;
 use crate::clock::Now;
 use crate::codec::{DecodeError, Encode};
 use crate::effect::{Effect, Note};
-use crate::key::{Order, ShardId};
+use crate::key::{Order, Row, ShardId};
 use crate::port::{Damaged, Family, Reader, Write};
+use crate::record::Record;
 use crate::version::Origin;
 
 use super::internal_events::InternalEvent;
@@ -38,6 +39,8 @@ pub(crate) struct Turn<'a> {
     /// Storage as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
     written: Writes,
+    /// A row that this step has decoded and is about to change. Any write to a row discards it.
+    kept_row: Option<(Row, Option<Record>)>,
     /// Logs of which this step holds more or less than before.
     moved: Vec<(ShardId, Origin)>,
     /// Whether a row was read that this step wrote.
@@ -54,6 +57,7 @@ impl<'a> Turn<'a> {
             now,
             reader,
             written: Writes::default(),
+            kept_row: None,
             moved: Vec::new(),
             showed_own: Cell::new(false),
             counted: false,
@@ -160,7 +164,23 @@ impl<'a> Turn<'a> {
 
     /// Writes or deletes a record.
     pub(crate) fn write(&mut self, write: Write) {
+        if write.family == Family::Data {
+            self.kept_row = None;
+        }
         self.written.insert(write);
+    }
+
+    /// Keeps a row that was just read, so that [`Turn::take_row`] does not have to read and decode it again.
+    pub(crate) fn keep_row(&mut self, row: Row, record: Option<Record>) {
+        self.kept_row = Some((row, record));
+    }
+
+    /// Reads a row in order to change it.
+    pub(crate) fn take_row(&mut self, row: &Row) -> Result<Option<Record>, Damaged> {
+        match self.kept_row.take_if(|(kept, _)| *kept == *row) {
+            Some((_, record)) => Ok(record),
+            None => self.load(Family::Data, row.as_bytes()),
+        }
     }
 
     /// How far a log is held is written with this step.

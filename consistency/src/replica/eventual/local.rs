@@ -281,6 +281,7 @@ impl Replica {
             _ => state,
         };
         let (etag, total) = preview(before, &state);
+        turn.keep_row(row.clone(), record);
         let change = Change {
             row: row.clone(),
             state,
@@ -502,6 +503,10 @@ impl Replica {
 
 /// The row's version and total as this replica sees it right after the change.
 fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
+    // A register's etag names the write itself, even if another write wins.
+    if matches!(change, State::Register(_)) {
+        return (change.etag(), 0);
+    }
     let mut after = before.cloned();
     match &mut after {
         Some(state) => {
@@ -509,11 +514,7 @@ fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
         }
         none => *none = Some(change.clone()),
     }
-    // A register's etag names the write itself, also where another one wins.
-    let etag = match change {
-        State::Register(_) => change.etag(),
-        _ => after.as_ref().map_or_else(Bytes::new, State::etag),
-    };
+    let etag = after.as_ref().map_or_else(Bytes::new, State::etag);
     let total = after.as_ref().map_or(Ok(0), State::total).unwrap_or(0);
     (etag, total)
 }

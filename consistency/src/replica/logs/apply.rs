@@ -185,7 +185,7 @@ impl Replica {
             if self.copy_has_settled(&change.row, entry.hlc) {
                 continue;
             }
-            match self.record(turn, &change.row) {
+            match turn.take_row(&change.row) {
                 Ok(before) => self.apply_change(turn, region, entry, change, before),
                 Err(damage) => {
                     self.meet_damage(turn, damage);
