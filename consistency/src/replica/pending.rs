@@ -60,18 +60,23 @@ pub(crate) struct Job {
     pub(crate) forward_at: Option<Duration>,
     /// The stage of a move that its token names.
     pub(crate) token_stage: u64,
+    /// Whether its deadline timer is set and its client can cancel it.
+    is_watched: bool,
 }
 
 impl Replica {
     /// Opens a job and sets its deadline.
-    pub(crate) fn open_job(&mut self, asker: Requester, mut request: Request) -> JobId {
+    pub(crate) fn open_job(&mut self, asker: Requester, request: Request) -> JobId {
+        let id = self.open_unwatched_job(asker, request);
+        self.watch_job(id);
+        id
+    }
+
+    /// Opens a job that will probably finish at once. The caller must call [`Replica::watch_job`] in the same step.
+    pub(crate) fn open_unwatched_job(&mut self, asker: Requester, mut request: Request) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
-        self.set_timer(request.deadline, Timer::Deadline(id));
         let may_forward = matches!(asker, Requester::Client(_));
-        if let Requester::Client(op) = asker {
-            self.clients.insert(op, id);
-        }
         let job = Job {
             token_stage: request.context.set_stage(0),
             asker,
@@ -81,9 +86,23 @@ impl Replica {
             may_forward,
             entry: None,
             forward_at: None,
+            is_watched: false,
         };
         self.jobs.insert(id, Box::new(job));
         id
+    }
+
+    /// Sets the deadline of a job that is still open, and lets its client cancel it.
+    pub(crate) fn watch_job(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
+        job.is_watched = true;
+        if let Requester::Client(op) = job.asker {
+            self.clients.insert(op, id);
+        }
+        let deadline = job.request.deadline;
+        self.set_timer(deadline, Timer::Deadline(id));
     }
 
     /// Answers a job and forgets it. A job that is gone (cancelled, expired) gets no answer.
@@ -131,8 +150,10 @@ impl Replica {
         self.sessions.forget(shard, id);
         self.eventual.forget(id);
         self.membership.forget(id);
-        self.timers
-            .remove(&(job.request.deadline, Timer::Deadline(id)));
+        if job.is_watched {
+            self.timers
+                .remove(&(job.request.deadline, Timer::Deadline(id)));
+        }
         if let Some(at) = job.forward_at {
             self.timers.remove(&(at, Timer::Forward(id)));
         }

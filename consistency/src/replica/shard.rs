@@ -346,6 +346,11 @@ impl Shard {
         self.roster_of(node).is_some() || self.placement.sets_near(node).is_some_and(has_changed)
     }
 
+    /// Whether any replica may vouch for a writer of this shard.
+    pub(crate) fn may_have_vouched_writers(&self) -> bool {
+        !self.vouched.is_empty() || !self.seals.0.is_empty()
+    }
+
     /// Whether a roster lets the closed timestamp do without a node.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
@@ -355,7 +360,7 @@ impl Shard {
 
     /// Whether everything is applied of a region's logs that a roster has ended. From the last one on their ends are stated.
     pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
-        self.unreached_ends(nodes).next().is_none()
+        self.ends.is_empty() || self.unreached_ends(nodes).next().is_none()
     }
 
     /// The logs of which that does not hold.

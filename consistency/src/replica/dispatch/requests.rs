@@ -14,7 +14,7 @@ use crate::replica::{Replica, Timer, admission};
 
 impl Replica {
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, id: OpId, request: Request) {
-        let job = self.open_job(Requester::Client(id), request);
+        let job = self.open_unwatched_job(Requester::Client(id), request);
         if self.jobs.len() > OPEN_REQUESTS_MAX {
             self.refuse(
                 turn,
@@ -25,6 +25,7 @@ impl Replica {
             return;
         }
         self.serve(turn, job);
+        self.watch_job(job);
     }
 
     /// Begins to serve an open job.

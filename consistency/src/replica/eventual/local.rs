@@ -490,6 +490,7 @@ impl Replica {
                 let peer = self.peers.get(&node)?;
                 let fresh_at = match self.rules.broken(Mutant::FreshWhenHeard) {
                     true => peer.heard_at?,
+                    false if !held.may_have_vouched_writers() => peer.known(shard).fresh_at?,
                     false => peer
                         .known(shard)
                         .fresh_at

@@ -66,7 +66,7 @@ impl Replica {
         let held = self
             .shards
             .get(&shard)
-            .filter(|it| !it.vouched.is_empty() || !it.seals.0.is_empty())?;
+            .filter(|it| it.may_have_vouched_writers())?;
         let word = |node| {
             if node == self.me.node {
                 return held
