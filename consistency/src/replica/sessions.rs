@@ -62,7 +62,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `waiting.rs`: the coverage check, waiting and forwarding.
+//! 1. `waiting.rs`: the coverage check, waiting and forwarding. `waiters.rs` queues the waiting requests.
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
 //! 3. `vouching.rs`: the closed timestamp of an unresponsive writer.
 //! 4. `resolved.rs`: resolved timestamps, which extend closed timestamps to a whole keyspace for change streams.
@@ -76,9 +76,10 @@ pub(super) mod resolved;
 mod stable;
 pub(super) mod time;
 mod vouching;
+mod waiters;
 pub(super) mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
@@ -89,8 +90,8 @@ use super::pending::JobId;
 /// Who waits for the writes of others, and the heartbeats that tell of those.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    /// Session requests waiting for entries, by shard. None is empty: it is looked at with every push of a peer.
-    waiting: BTreeMap<ShardId, BTreeSet<JobId>>,
+    /// The requests that wait for entries or closed timestamps.
+    waiting: waiters::Waiters,
     /// Requests forwarded, and to whom: our number for it is the job's.
     forwarded: BTreeMap<JobId, NodeId>,
     /// Whether this node rejects forwarded requests because it is shutting down.
@@ -127,17 +128,12 @@ impl Sessions {
 
     /// How many requests wait.
     pub(super) fn waiting(&self) -> usize {
-        self.waiting.values().map(BTreeSet::len).sum()
+        self.waiting.len()
     }
 
     /// A job of a shard has ended.
     pub(super) fn forget(&mut self, shard: ShardId, id: JobId) {
         self.forwarded.remove(&id);
-        if let Some(waiting) = self.waiting.get_mut(&shard) {
-            waiting.remove(&id);
-            if waiting.is_empty() {
-                self.waiting.remove(&shard);
-            }
-        }
+        self.waiting.remove(shard, id);
     }
 }

@@ -25,6 +25,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, unknown};
+use crate::replica::sessions::waiters::Awaited;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
@@ -85,47 +86,55 @@ impl Replica {
 
     /// The regions in which a context is not covered yet, with the value wanted.
     pub(crate) fn missing(&self, shard: ShardId, context: &Context) -> Vec<(RegionId, Hlc)> {
+        let is_missing =
+            |(region, hlc): &(RegionId, Hlc)| !self.covers_region(shard, *region, *hlc);
+        context.iter().filter(is_missing).collect()
+    }
+
+    /// Whether all writes of a region to a shard up to `hlc` are applied here.
+    fn covers_region(&self, shard: ShardId, region: RegionId, hlc: Hlc) -> bool {
         let Some(held) = self.shards.get(&shard) else {
-            return Vec::new();
+            return true;
         };
-        let covered = |region: RegionId, hlc: Hlc| {
-            if region != self.me.region && self.lacks_missed(shard) {
-                return false;
-            }
-            let nodes = held.placement.writers().regions().get(&region);
-            // A region that does not hold the keyspace wrote nothing to it.
-            nodes.is_none_or(|nodes| {
-                let mut open = nodes.iter().filter(|node| !held.is_closed(**node));
-                held.ends_reached(nodes) && open.all(|n| self.closed_timestamp(shard, *n) >= hlc)
-            })
-        };
-        context
-            .iter()
-            .filter(|(region, hlc)| !covered(*region, *hlc))
-            .collect()
+        if region != self.me.region && self.lacks_missed(shard) {
+            return false;
+        }
+        let nodes = held.placement.writers().regions().get(&region);
+        // A region that does not hold the keyspace wrote nothing to it.
+        nodes.is_none_or(|nodes| {
+            let mut open = nodes.iter().filter(|node| !held.is_closed(**node));
+            held.ends_reached(nodes) && open.all(|n| self.closed_timestamp(shard, *n) >= hlc)
+        })
     }
 
     /// Whether the causes a job's session carries are applied here, and an answer is as fresh as it is wanted.
     pub(crate) fn covers_for(&self, now: Duration, id: JobId, shard: ShardId) -> bool {
-        // What is not served here any more waits for nothing here.
-        let Some(job) = self
-            .jobs
-            .get(&id)
-            .filter(|it| self.serves_request(&it.request))
-        else {
-            return true;
-        };
-        let put = matches!(job.request.command, Command::Put(..));
-        let blind = match job.request.level {
-            Level::Strong => self.rules.broken(Mutant::StrongIgnoresToken),
-            Level::Session => put && self.rules.broken(Mutant::SessionPutDoesNotWait),
-            // It is not held to its token.
+        let job = self.jobs.get(&id);
+        job.is_none_or(|job| self.awaited_by(now, &job.request, shard).is_none())
+    }
+
+    /// The first condition for which a request must wait.
+    fn awaited_by(&self, now: Duration, request: &Request, shard: ShardId) -> Option<Awaited> {
+        let is_put = matches!(request.command, Command::Put(..));
+        let awaited = match request.level {
+            // An eventual request is not held to its token.
             Level::Eventual => {
-                let wanted = job.request.max_staleness;
-                return wanted.is_none_or(|wanted| self.is_fresh(now, shard, wanted));
+                let wanted = request.max_staleness;
+                Awaited::freshness(wanted.filter(|it| !self.is_fresh(now, shard, *it))?)
+            }
+            Level::Strong if self.rules.broken(Mutant::StrongIgnoresToken) => return None,
+            Level::Session if is_put && self.rules.broken(Mutant::SessionPutDoesNotWait) => {
+                return None;
+            }
+            Level::Session | Level::Strong => {
+                let mut seen = request.context.iter();
+                let (region, hlc) = seen.find(|it| !self.covers_region(shard, it.0, it.1))?;
+                let is_local_read = request.level == Level::Session && request.command.is_read();
+                Awaited::writes(region, hlc, is_local_read)
             }
         };
-        blind || self.missing(shard, &job.request.context).is_empty()
+        // A request that this node no longer serves does not wait here.
+        self.serves_request(request).then_some(awaited)
     }
 
     fn is_fresh(&self, now: Duration, shard: ShardId, wanted: Duration) -> bool {
@@ -172,8 +181,7 @@ impl Replica {
     /// Reads that wait for a freshness which can not come any more are told so.
     pub(crate) fn refuse_stale(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let waiting = self.sessions.waiting.iter();
-        let waiting = waiting.flat_map(|(shard, jobs)| jobs.iter().map(move |id| (*shard, *id)));
+        let waiting = self.sessions.waiting.jobs();
         let refused =
             waiting.filter_map(|(shard, id)| Some((id, self.stays_stale(now, id, shard)?)));
         let refused: Vec<(JobId, Refusal)> = refused.collect();
@@ -279,7 +287,7 @@ impl Replica {
         let held_to_token = job.request.level == Level::Session;
         let missing = self.missing(shard, &context);
         turn.note(Note::SessionWaited);
-        self.sessions.waiting.entry(shard).or_default().insert(id);
+        self.sessions.waiting.insert(shard, id, Awaited::UNCHECKED);
         self.ask_around(turn, shard);
         if !may_forward || !held_to_token {
             return;
@@ -379,31 +387,37 @@ impl Replica {
 
     /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
     pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        debug_assert!(
-            self.sessions
-                .waiting
-                .get(&shard)
-                .is_none_or(|it| !it.is_empty()),
-            "a shard is listed only while a request waits for it"
-        );
-        for id in self.sessions.waiting.remove(&shard).unwrap_or_default() {
-            let Some(job) = self.jobs.get(&id) else {
+        let now = turn.now.monotonic;
+        let mut last_blocked = None;
+        while let Some((queued, id)) = self.sessions.waiting.first(shard, last_blocked) {
+            // A forwarded write may be served already; a read is answered by whoever is first.
+            let is_forwarded = self.sessions.forwarded.contains_key(&id);
+            let job = self.jobs.get(&id);
+            let Some(job) = job.filter(|it| !is_forwarded || it.request.command.is_read()) else {
+                self.sessions.waiting.remove(shard, id);
                 continue;
             };
-            // A forwarded write may be served already; a read is answered by whoever is first.
-            if self.sessions.forwarded.contains_key(&id) && !job.request.command.is_read() {
-                continue;
-            }
-            if self.covers_for(turn.now.monotonic, id, shard) {
-                self.sessions.forwarded.remove(&id);
-                if let Some(job) = self.jobs.get_mut(&id) {
-                    job.stage = JobStage::Clean;
+            match self.awaited_by(now, &job.request, shard) {
+                Some(awaited) if awaited == queued => last_blocked = Some(queued.queue),
+                Some(awaited) => self.sessions.waiting.insert(shard, id, awaited),
+                None => {
+                    self.sessions.forget(shard, id);
+                    if let Some(job) = self.jobs.get_mut(&id) {
+                        job.stage = JobStage::Clean;
+                    }
+                    turn.emit(InternalEvent::Ready(id));
                 }
-                turn.emit(InternalEvent::Ready(id));
-            } else {
-                self.sessions.waiting.entry(shard).or_default().insert(id);
             }
         }
+        debug_assert!(
+            self.rules.has_mutant()
+                || self
+                    .sessions
+                    .waiting
+                    .jobs_of(shard)
+                    .all(|id| !self.covers_for(now, id, shard)),
+            "a request must not keep waiting once its condition is met"
+        );
     }
 
     /// A node's entries of all shards are known further: whoever waits may be served now.
@@ -420,7 +434,7 @@ impl Replica {
 
     /// Shards at which a session waits.
     pub(crate) fn waited_for(&self) -> Vec<ShardId> {
-        self.sessions.waiting.keys().copied().collect()
+        self.sessions.waiting.shards().collect()
     }
 
     /// A session request has waited long enough here.
@@ -522,6 +536,10 @@ impl Replica {
             job.stage = JobStage::Begun;
         }
         self.sessions.forwarded.insert(id, to);
+        let shard = request.command.shard();
+        if self.sessions.waiting.remove(shard, id) {
+            self.sessions.waiting.insert(shard, id, Awaited::UNCHECKED);
+        }
         let start = self.peers.get(&to).map_or(0, |peer| peer.start);
         let id = id.0;
         self.send(turn, to, Message::Forward { id, start, request });
