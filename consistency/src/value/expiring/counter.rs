@@ -80,14 +80,13 @@ impl Contributions {
 
     /// When the last run starts.
     fn run_start(&self) -> Hlc {
-        let mut intervals: Vec<_> = self.0.values().map(|it| (it.start, it.end)).collect();
-        intervals.sort_unstable();
-        let (mut run_start, mut run_end) = (Hlc::ZERO, Hlc::ZERO);
-        for (start, end) in intervals {
-            if start >= run_end {
-                run_start = start;
-            }
-            run_end = run_end.max(end);
+        let mut run_start = self.latest_start();
+        let overlapping = |at: Hlc| {
+            let spanning = self.0.values().filter(|it| it.start < at && at < it.end);
+            spanning.map(|it| it.start).min()
+        };
+        while let Some(earlier) = overlapping(run_start) {
+            run_start = earlier;
         }
         run_start
     }
@@ -232,3 +231,35 @@ impl Encode for Contributions {
 
 #[cfg(test)]
 crate::codec::round_trip::round_trip_tests!(Contribution, Contributions);
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::key::NodeId;
+    use crate::version::Origin;
+
+    proptest! {
+        #[test]
+        fn last_run_starts_after_the_last_gap_between_intervals(
+            mut intervals in proptest::collection::vec((0_u64..20, 0_u64..6), 0..8),
+        ) {
+            let mut contributions = Contributions::default();
+            for (incarnation, (start, length)) in (0..).zip(&intervals) {
+                let actor = Actor::Origin(Origin { node: NodeId(0), incarnation });
+                let end = Hlc(start + length);
+                contributions.insert(actor, &Contribution { end, ..Contribution::empty(Hlc(*start)) });
+            }
+            intervals.sort_unstable();
+            let (mut run_start, mut run_end) = (0, 0);
+            for (start, length) in intervals {
+                if start >= run_end {
+                    run_start = start;
+                }
+                run_end = u64::max(run_end, start + length);
+            }
+            prop_assert_eq!(contributions.run_start(), Hlc(run_start));
+        }
+    }
+}
