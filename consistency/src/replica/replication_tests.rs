@@ -2,8 +2,9 @@
 //! sends and the state that it keeps.
 //!
 //! `replication_tests/forwarding.rs` covers forwarded requests, and `replication_tests/large_sets.rs` covers the cost
-//! of changing a large set.
+//! of changing a large set. `replication_tests/costs.rs` counts the work of a put.
 
+mod costs;
 mod forwarding;
 mod large_sets;
 mod ranges;

@@ -1,0 +1,112 @@
+//! Counts the reads, writes and encodings of eventual puts.
+
+use std::cell::Cell;
+
+use super::*;
+use crate::record::Record;
+
+/// Counts the reads of rows.
+struct CountingReader<'a> {
+    disk: &'a Disk,
+    rows_read: Cell<usize>,
+}
+
+impl Reader for CountingReader<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
+        let rows = usize::from(family == Family::Data);
+        self.rows_read.set(self.rows_read.get() + rows);
+        self.disk.get(family, key)
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        self.disk.scan(family, from, to, visit)
+    }
+}
+
+#[test]
+fn eventual_put_reads_its_row_once() {
+    let mut bench = Fixture::new(1, 1, 1);
+    bench.put(&row(1, 0), 1);
+    let reader = CountingReader {
+        disk: &bench.disk,
+        rows_read: Cell::new(0),
+    };
+    let put = Command::Put(row(1, 0), Bytes::from_static(b"second"));
+    let request = Request::new(put, Level::Eventual, Duration::from_secs(20));
+    let (id, mut effects) = (OpId(2), Vec::new());
+    let event = Event::Request { id, request };
+    bench.replica.step(bench.now, event, &reader, &mut effects);
+    let is_success = |it: &Effect| matches!(it, Effect::Reply { result: Ok(_), .. });
+    assert!(effects.iter().any(is_success));
+    assert_eq!(reader.rows_read.get(), 1);
+}
+
+#[test]
+fn kept_row_is_discarded_when_the_step_writes_it() {
+    let (bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
+    let mut turn = Turn::new(bench.now, &bench.disk);
+    turn.keep_row(row.clone(), None);
+    let written = Entry::from_record(&entry(&row, 1, 1)).unwrap();
+    let change = &written.changes[0];
+    let (record, _) = Record::apply(None, RegionId(1), &written, change, Rules::default());
+    turn.store(Family::Data, row.as_bytes().clone(), &record);
+    assert_eq!(turn.take_row(&row), Ok(Some(record)));
+}
+
+#[test]
+fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
+    let mut bench = Fixture::new(3, 3, 1);
+    let row = row(1, 0);
+    bench.put(&row, 100);
+    let (shard, origin) = (row.shard(), bench.own_origin());
+    bench.receive(1, acknowledgement(shard, origin, 1));
+    let stored = bench.disk.0[&(Family::Log, layout::entry(shard, origin, 1))].clone();
+    for node in [1, 2, 3] {
+        let appends = bench.appends_to(node);
+        assert_eq!(appends[0].run.entries[0].as_ptr(), stored.as_ptr());
+    }
+}
+
+#[test]
+fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
+    let (mut plain, mut deferring) = (Fixture::new(1, 1, 32), Fixture::new(1, 1, 32));
+    deferring.replica.defer_bookkeeping();
+    let rows = rows(32, 32);
+    for batch in 0..3 {
+        for bench in [&mut plain, &mut deferring] {
+            bench.wait(1000);
+            for row in &rows {
+                bench.put(row, 1);
+                let runs = vec![run(row, 1, 2 * batch + 1, 2)];
+                bench.receive(1, entries(row, runs, false));
+            }
+        }
+        let writes = deferring.replica.take_bookkeeping();
+        assert_eq!(writes.len(), 5, "two records per origin, and the sequence");
+        for write in writes {
+            let key = (write.family, write.key);
+            deferring.disk.0.insert(key, write.value.unwrap());
+        }
+        assert_eq!(deferring.disk.0, plain.disk.0);
+        assert!(deferring.replica.take_bookkeeping().is_empty());
+    }
+    assert_eq!(deferring.sent, plain.sent);
+    assert_eq!(deferring.replies, plain.replies);
+    assert!(deferring.written[&Family::Meta] * 10 < plain.written[&Family::Meta]);
+}
+
+#[test]
+fn deferred_bookkeeping_is_written_by_a_step_that_only_moves_a_log() {
+    let mut bench = Fixture::new(1, 1, 1);
+    bench.replica.defer_bookkeeping();
+    let mut turn = Turn::new(bench.now, &bench.disk);
+    turn.move_log(row(1, 0).shard(), origin(1));
+    bench.replica.store_bookkeeping(&mut turn);
+    assert!(turn.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
+}
