@@ -13,7 +13,7 @@ use crate::limits::CHANGES_READ_AHEAD_BYTES;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
-use crate::replica::{LogPosition, history_begin, log_ends};
+use crate::replica::{LogPosition, history_begin};
 use crate::version::{Origin, Seq};
 
 /// One log, read from some entry on.
@@ -31,8 +31,8 @@ pub(super) struct LogReader {
 
 impl ChangeReader<'_> {
     /// The logs of the shards that are followed.
-    pub(super) fn logs(&self) -> Result<Vec<LogReader>, Damaged> {
-        let ends = log_ends(self.store, self.resolved.keyspace)?.into_iter();
+    pub(super) fn logs(&self) -> Vec<LogReader> {
+        let ends = self.resolved.log_ends.iter().copied();
         let followed = ends.filter(|it| self.filter.shards.binary_search(&it.0).is_ok());
         let log = |(shard, origin, end): (ShardId, Origin, LogPosition)| {
             Some(LogReader {
@@ -44,7 +44,7 @@ impl ChangeReader<'_> {
                 ahead: VecDeque::new(),
             })
         };
-        Ok(followed.filter_map(log).collect())
+        followed.filter_map(log).collect()
     }
 }
 
@@ -124,7 +124,7 @@ impl MergedLogs {
     pub(super) fn open(reading: &ChangeReader<'_>) -> Result<MergedLogs, ChangesError> {
         let (store, rules) = (reading.store, reading.resolved.rules);
         let (mut logs, mut oldest) = (Vec::new(), None);
-        for mut log in reading.logs()? {
+        for mut log in reading.logs() {
             let above = reading.from.times.get(log.region);
             let upto = reading.resolved.times.get(log.region);
             if above < upto.min(log.end.1) {

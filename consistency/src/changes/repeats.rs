@@ -52,7 +52,7 @@ impl ChangeReader<'_> {
             return Ok(());
         }
         let mut is_repeat = vec![false; self.changes.len()];
-        for mut log in self.logs()? {
+        for mut log in self.logs() {
             let Some(versions) = shards.get_mut(&log.shard) else {
                 continue;
             };

@@ -36,7 +36,6 @@ use crate::port::{Damaged, Family, Reader};
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::shard::LogStates;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
@@ -397,23 +396,6 @@ impl Replica {
         }
         true
     }
-}
-
-/// Each log of a keyspace with the place up to which it is applied, as a store shows it.
-pub(crate) fn log_ends(
-    reader: &dyn Reader,
-    keyspace: KeyspaceId,
-) -> Result<Vec<(ShardId, Origin, LogPosition)>, Damaged> {
-    let mut ends = Vec::new();
-    let start = [layout::LOGS, &keyspace.0.to_be_bytes()].concat();
-    read_named::<LogStates>(reader, &start, |key, states| {
-        if let Some((first, origin)) = layout::log_states_of(key) {
-            let shard = |index| ShardId { index, ..first };
-            let each = states.0.into_iter();
-            ends.extend(each.map(|(index, log)| (shard(index), origin, (log.applied, log.hlc))));
-        }
-    })?;
-    Ok(ends)
 }
 
 /// Behind which place the history of a log begins, as a store shows it.

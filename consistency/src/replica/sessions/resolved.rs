@@ -15,10 +15,14 @@ use crate::mutants::{Mutant, Rules};
 use crate::request::{Reason, Refusal};
 use crate::session::Context;
 use crate::topology::Topology;
+use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
+
+/// A log, and the sequence number and timestamp of its last applied entry.
+type LogEnd = (ShardId, Origin, (Seq, Hlc));
 
 /// When a change is told.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -52,6 +56,9 @@ pub struct Resolved {
     without_quorum: Vec<ShardId>,
     /// The clock of each region's newest entry that is applied.
     applied: Context,
+    /// The last applied entry of each log that has one, ordered by shard. The store has the same positions, but a scan of those
+    /// records passes all of their overwritten versions.
+    pub(crate) log_ends: Arc<[LogEnd]>,
     /// Regions that may write. Of the others all is here.
     pub(crate) writers: BTreeSet<RegionId>,
     /// The times in which regions lost writes with a disk.
@@ -104,6 +111,15 @@ impl Resolved {
         times.set_stage(self.times.stage());
         times
     }
+}
+
+fn log_ends(read: &[(ShardId, &Shard)]) -> Arc<[LogEnd]> {
+    let mut ends = Vec::with_capacity(read.len());
+    for (shard, held) in read {
+        let logs = held.logs.iter().filter(|(_, log)| log.applied > 0);
+        ends.extend(logs.map(|(origin, log)| (*shard, *origin, (log.applied, log.hlc))));
+    }
+    ends.into()
 }
 
 impl Replica {
@@ -167,6 +183,7 @@ impl Replica {
             waits_for: Vec::new(),
             without_quorum: Vec::new(),
             applied: Context::new(),
+            log_ends: log_ends(&read),
             writers: times.keys().copied().collect(),
             gaps: gaps.collect(),
             former_gaps: self.gaps_of_other_nodes(&read),

@@ -1,7 +1,8 @@
 //! What readers of changes are told, and when.
 
-use hansa_consistency::changes::{Cursor, Filter};
+use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::port::Reader;
 use hansa_consistency::replica::ChangeLevel;
 
 use super::*;
@@ -45,6 +46,45 @@ pub(super) async fn a_change_waits_for_its_sync(fixture: Fixture) {
     while told(&tips) < 2 {
         tips.changed().await.unwrap();
     }
+}
+
+/// Fails on a scan of the metadata. In the engine, such a scan passes every overwritten version of the log positions.
+struct WithoutMetadataScans<'a>(Overlay<'a>);
+
+impl Reader for WithoutMetadataScans<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
+        self.0.get(family, key)
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        assert_ne!(family, Family::Meta);
+        self.0.scan(family, from, to, visit)
+    }
+}
+
+#[tokio::test]
+async fn reading_a_change_does_not_scan_the_metadata() {
+    let fixture = Fixture::with(with_history());
+    let driver = fixture.start();
+    let handle = driver.handle();
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual));
+    put(&handle, "first", Level::Eventual).await.unwrap();
+    while told(&tips) < 1 {
+        tips.changed().await.unwrap();
+    }
+    let tip = tips.borrow().clone().unwrap().unwrap();
+    let nothing = Pending::default();
+    let reader = WithoutMetadataScans(Overlay::new(&*fixture.store, &nothing));
+    let from = Cursor::at(&tip.resolved, Hlc::ZERO);
+    let all = Filter::all(&tip.resolved);
+    let page = changes::read(&reader, &tip.resolved, (&from, &all), None, usize::MAX);
+    assert_eq!(page.unwrap().changes.len(), 1);
 }
 
 #[tokio::test]
