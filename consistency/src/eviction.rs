@@ -83,7 +83,8 @@ pub struct Renewed {
     pub node: NodeId,
     /// That of this moment.
     pub at: Hlc,
-    /// What the store before this one held of late writes is merged in. Said by the node itself only.
+    /// If the node says it of itself: the late writes of its previous store are merged in. If another node says it: this store
+    /// is outdated, and every replica holds all entries that the sender has of it.
     pub merged: bool,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::configuration::StoreName;
+use crate::eviction::Renewed;
 use crate::key::{RegionId, ShardId};
 use crate::limits::{
     DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EARLY_PUSHES_MAX, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS,
@@ -151,6 +152,8 @@ pub(crate) struct Peer {
     pub(crate) remembers: bool,
     /// Whether it has merged in what it had written before its region's last eviction was known there.
     pub(crate) merged: bool,
+    /// The evicted nodes that its last heartbeat called settled (`membership/rejoin/stores/settled.rs`).
+    pub(crate) settled: Vec<Renewed>,
     /// The newest stage of a move that it has done, and the name of its store, as it says.
     pub(crate) stage_done: u64,
     /// Up to when it has applied everything, as its last heartbeat said.
@@ -231,6 +234,7 @@ impl Peer {
             answered_lost: false,
             remembers: false,
             merged: false,
+            settled: Vec::new(),
             stage_done: 0,
             applied: None,
             store: 0,

@@ -30,9 +30,20 @@ use crate::version::{Origin, Seq};
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::{LaggingShard, PullPurpose};
+use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
+
+impl Shard {
+    /// The nodes whose entries are applied here further than `replica` has confirmed holding them.
+    pub(crate) fn writers_unconfirmed_by(&self, replica: NodeId) -> impl Iterator<Item = NodeId> {
+        self.logs.iter().filter_map(move |(origin, log)| {
+            let confirmed = self.acknowledged.get(&(*origin, replica)).copied();
+            (confirmed.unwrap_or(0) < log.applied).then_some(origin.node)
+        })
+    }
+}
 
 impl Replica {
     /// One digest of the vectors of all shards shared with a peer.
@@ -55,9 +66,34 @@ impl Replica {
             return;
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
-        let digests = self.group_digests(turn, with).to_vec();
+        let mut digests = self.group_digests(turn, with).to_vec();
+        // The peer returns only the groups that differ, but `stable` streams need its positions in these.
+        for group in self.groups_with_unconfirmed_evicted_logs(with) {
+            digests[group] = !digests[group];
+        }
         turn.note(Note::Exchanged);
         self.send(turn, with, Message::ExchangeRequest { digests });
+    }
+
+    /// The groups in which a peer has not confirmed that it holds the entries of evicted nodes.
+    fn groups_with_unconfirmed_evicted_logs(&self, with: NodeId) -> BTreeSet<usize> {
+        let has_evicted = self.peers.keys().any(|it| self.is_evicted(*it));
+        let Some(peer) = self.peers.get(&with).filter(|_| has_evicted) else {
+            return BTreeSet::new();
+        };
+        let is_unconfirmed = |shard: &ShardId| {
+            let held = self.shards.get(shard);
+            held.is_some_and(|it| {
+                it.writers_unconfirmed_by(with)
+                    .any(|node| self.is_evicted(node))
+            })
+        };
+        peer.shared
+            .iter()
+            .copied()
+            .filter(is_unconfirmed)
+            .map(group_of)
+            .collect()
     }
 
     /// A peer shows digests by group: it gets our vectors of the groups that differ, as many as an answer

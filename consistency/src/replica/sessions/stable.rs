@@ -3,12 +3,15 @@
 //! Changes up to this time have the same order everywhere, and survive the loss of any region. Each heartbeat reports
 //! the time up to which its sender has applied all writes, as one value for all of its shards. The stable timestamp is
 //! the minimum of the replicas' reports and this node's resolved timestamps.
+//!
+//! An evicted region holds the stable timestamp back only until its nodes are *settled*
+//! (`membership/rejoin/stores/settled.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
-use crate::key::{NodeId, ShardId};
+use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::STABLE_LATE_MS;
 use crate::mutants::Mutant;
 
@@ -33,21 +36,21 @@ impl Replica {
         theirs.chain(own).min()
     }
 
-    /// Whether the stable timestamp waits for a peer. It still waits for an evicted writer: the other replicas may have received
-    /// different parts of that writer's logs, and they agree on their ends only when the writer returns or is removed.
-    fn holds_up_stable(&self, node: NodeId, peer: &Peer) -> bool {
+    /// Whether the stable timestamp waits for a peer. It waits for an evicted writer unless that writer is among the `settled`.
+    fn holds_up_stable(&self, node: NodeId, peer: &Peer, settled: &BTreeSet<NodeId>) -> bool {
         let writes = |shard: ShardId| {
             let held = self.shards.get(&shard);
             held.is_some_and(|it| it.placement.writers().contains(node))
         };
-        let is_evicted_writer = self.is_evicted(node) && self.tally.examples().any(writes);
+        let is_evicted_writer =
+            self.is_evicted(node) && !settled.contains(&node) && self.tally.examples().any(writes);
         !peer.shared.is_empty() && (!self.is_outdated(node) || is_evicted_writer)
     }
 
     /// How far the peer is behind that has applied least, of those that have said it.
     pub(crate) fn stable_behind(&self) -> Duration {
-        let peers = self.peers.iter();
-        let awaited = peers.filter(|(node, it)| self.holds_up_stable(**node, it));
+        let (peers, settled) = (self.peers.iter(), self.settled_everywhere());
+        let awaited = peers.filter(|(node, it)| self.holds_up_stable(**node, it, &settled));
         let least = awaited
             .filter_map(|it| it.1.applied.filter(|it| *it > Hlc::ZERO))
             .min();
@@ -55,8 +58,31 @@ impl Replica {
         Duration::from_millis(behind)
     }
 
+    /// Raises the resolved timestamp of each region in which all writers of the shards are settled. Removes the writers of the other
+    /// regions from `settled`, because the stream still waits for them.
+    fn skip_settled_regions(&self, resolved: &mut Resolved, settled: &mut BTreeSet<NodeId>) {
+        let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
+        let writers = held.flat_map(|it| it.placement.writers().nodes());
+        let unsettled = writers.filter(|it| !settled.contains(it));
+        let awaited: BTreeSet<RegionId> = unsettled
+            .filter_map(|it| self.topology.region_of(it))
+            .collect();
+        for region in resolved.writers.difference(&awaited) {
+            resolved.times.raise(*region, resolved.moment);
+        }
+        settled.retain(|it| {
+            self.topology
+                .region_of(*it)
+                .is_none_or(|region| !awaited.contains(&region))
+        });
+    }
+
     /// Resolved times that go no further than the stable time.
     pub(super) fn stable(&self, now: Now, mut resolved: Resolved) -> Resolved {
+        let mut settled = self.settled_everywhere();
+        if !settled.is_empty() {
+            self.skip_settled_regions(&mut resolved, &mut settled);
+        }
         let held = resolved.shards.iter().filter_map(|it| self.shards.get(it));
         let mut replicas: BTreeSet<NodeId> = BTreeSet::new();
         held.for_each(|it| replicas.extend(it.placement.readers().nodes()));
@@ -70,7 +96,7 @@ impl Replica {
             // Who is silent holds up all that wait for its writes, too.
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
-                says_nothing && self.holds_up_stable(**node, it)
+                says_nothing && self.holds_up_stable(**node, it, &settled)
             });
             resolved.waits_for = silent.map(|it| *it.0).collect();
             if resolved.waits_for.is_empty() {

@@ -60,7 +60,8 @@ impl Replica {
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
-        for it in &heartbeat.renewed {
+        // The other entries list settled nodes, or describe the sender.
+        for it in heartbeat.renewed.iter().filter(|it| !it.merged) {
             self.raise_renewed(turn, it.node, it.at);
         }
         let evictions = &heartbeat.evicted[..];

@@ -15,11 +15,13 @@
 //! 1. `stores/eviction.rs`: deciding and applying an eviction.
 //! 2. This file: recognizing and replacing an outdated store.
 //! 3. `stores/late.rs`: writes that only the outdated store had.
+//! 4. `stores/settled.rs`: when `stable` change streams continue without the region.
 //!
 //! `docs/internals/decisions/0024-an-evicted-region-begins-anew.md` gives the reasons.
 
 mod eviction;
 mod late;
+mod settled;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -131,7 +133,7 @@ impl Replica {
         self.membership.evicted.known.renewed(node)
     }
 
-    /// What a heartbeat says of evictions: after which one this store began, and what format 1 has to tell.
+    /// What a heartbeat says of evictions: after which one this store began, which nodes are settled, and what format 1 has to tell.
     pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
@@ -140,6 +142,7 @@ impl Replica {
             merged: self.membership.evicted.late == LateWrites::Merged,
         };
         renewed.extend((own.at > Hlc::ZERO).then_some(own));
+        renewed.extend(self.settled_here());
         (evicted, renewed)
     }
 
@@ -226,6 +229,8 @@ impl Replica {
         let (at, merged) = own.map_or((Hlc::ZERO, false), |it| (it.at, it.merged));
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.merged = merged;
+            let others = heartbeat.renewed.iter().filter(|it| it.node != from);
+            peer.settled = others.filter(|it| it.merged).copied().collect();
         }
         if self.renewed(from) != at {
             self.set_renewed(turn, from, at);

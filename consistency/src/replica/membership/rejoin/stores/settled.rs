@@ -1,0 +1,68 @@
+//! Decides when `stable` change streams can continue without an evicted node.
+//!
+//! An evicted node's closed timestamp does not advance, and the other replicas may have received different parts of its
+//! logs. A replica calls the node *settled* once it rejects the node's store, and every other replica has confirmed that it
+//! holds all of the node's entries that this replica holds. Each heartbeat lists the sender's settled nodes.
+//!
+//! If all replicas call a node settled, they have the same entries of its old store, and will not get any others. The node's
+//! next store writes only after it has received rows from a replica that has stopped calling it settled. Its clock is then
+//! above every time that this replica has reported together with the list. So no entry of the node can arrive at or below the
+//! stable timestamp, which is the minimum of those times.
+
+use std::collections::BTreeSet;
+
+use crate::eviction::Renewed;
+use crate::key::NodeId;
+use crate::mutants::Mutant;
+use crate::replica::Replica;
+
+impl Replica {
+    /// The nodes that this replica calls settled, as a heartbeat lists them.
+    pub(super) fn settled_here(&self) -> Vec<Renewed> {
+        // An eviction that no configuration has can still be withdrawn.
+        let is_decided = |node| {
+            self.eviction_of(node)
+                .is_some_and(|it| self.is_decided(&it))
+        };
+        let peers = self.peers.keys().copied();
+        let mut nodes: BTreeSet<NodeId> = peers
+            .filter(|it| self.is_evicted(*it) && is_decided(*it))
+            .collect();
+        if nodes.is_empty() || self.is_outdated(self.me.node) {
+            return Vec::new();
+        }
+        for held in self.shards.values() {
+            let readers = held.placement.readers().nodes();
+            for reader in readers.filter(|it| *it != self.me.node && !self.is_outdated(*it)) {
+                for writer in held.writers_unconfirmed_by(reader) {
+                    nodes.remove(&writer);
+                }
+            }
+        }
+        nodes.into_iter().map(|it| self.as_settled(it)).collect()
+    }
+
+    /// The nodes that this replica and all peers that share a shard with it call settled.
+    pub(crate) fn settled_everywhere(&self) -> BTreeSet<NodeId> {
+        if self.rules.broken(Mutant::EvictedSkippedUnsettled) {
+            let peers = self.peers.keys().copied();
+            return peers.filter(|it| self.is_evicted(*it)).collect();
+        }
+        let mut settled = self.settled_here();
+        for (node, peer) in &self.peers {
+            if !peer.shared.is_empty() && !self.is_outdated(*node) {
+                settled.retain(|it| peer.settled.contains(it));
+            }
+        }
+        settled.into_iter().map(|it| it.node).collect()
+    }
+
+    /// Names the node's outdated store, so that the entry does not apply to a later eviction of a later store.
+    fn as_settled(&self, node: NodeId) -> Renewed {
+        Renewed {
+            node,
+            at: self.renewed(node),
+            merged: true,
+        }
+    }
+}
