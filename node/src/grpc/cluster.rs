@@ -30,7 +30,7 @@ impl Cluster for NodeCluster {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<v1::CheckReply>, Status> {
         let shown = credentials_of(&request);
-        Ok(Response::new(self.edge.check_reply(&shown.who).await))
+        self.edge.answer(self.edge.check_reply(&shown.who).await)
     }
 
     async fn join(

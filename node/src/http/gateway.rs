@@ -178,7 +178,7 @@ impl Gateway {
         let wrong = |why: String| Failure::invalid("", why);
         match call {
             "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
-            "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await),
+            "check" => self.write("CheckReply", &self.edge.check_reply(&shown.who).await?),
             "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
             "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&asker)),
             "repair" => {

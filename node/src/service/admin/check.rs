@@ -3,6 +3,7 @@
 //! The node requests a report from each reachable peer, over the connection of its peer link, and evaluates the reports with
 //! [`Health`], as `hansa check` does. Nothing is sent while no client calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +16,7 @@ use tonic::Code;
 
 use crate::access::Who;
 use crate::disk::DiskSpace;
+use crate::failure::Failure;
 use crate::health::{Answer, Health, LAG_WARNING, Membership};
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::service::Edge;
@@ -38,14 +40,22 @@ pub(super) struct PeerReports(Mutex<Option<(Instant, Vec<v1::NodeReport>)>>);
 
 impl Edge {
     /// Returns the health of the cluster and a report for each node.
-    pub(crate) async fn check_reply(&self, asker: &Who) -> v1::CheckReply {
+    pub(crate) async fn check_reply(
+        self: &Arc<Edge>,
+        asker: &Who,
+    ) -> Result<v1::CheckReply, Failure> {
         let mut reports = self.peer_reports().await;
-        reports.push(self.report(asker));
-        evaluate(reports)
+        reports.push(self.report(asker.clone()).await?);
+        Ok(evaluate(reports))
     }
 
     /// Returns this node's report.
-    pub(crate) fn report(&self, asker: &Who) -> v1::NodeReport {
+    pub(crate) async fn report(self: &Arc<Edge>, asker: Who) -> Result<v1::NodeReport, Failure> {
+        self.blocking(move |edge| edge.measure(&asker)).await
+    }
+
+    /// Builds the report. Blocks if the disk hangs.
+    fn measure(&self, asker: &Who) -> v1::NodeReport {
         let status = self.status_reply(asker);
         let disk = DiskSpace::of(self.default_levels().dir()).ok();
         let disk = disk.filter(|it| it.total_bytes.is_some());
