@@ -607,6 +607,8 @@ rules! {
     FenceRestarts: Simulator;
     /// A failed compare-and-set reports the value of any replica as the current value.
     StaleCurrentValue: Simulator;
+    /// A stable change stream continues without an evicted region before all replicas have the same entries of that region.
+    EvictedSkippedUnsettled: Script("a_stable_stream_delivers_the_last_writes_of_an_evicted_region");
     /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
     ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
     /// A cluster accepts zones before all nodes can read stored format 3.
