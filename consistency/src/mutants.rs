@@ -711,6 +711,14 @@ rules! {
     LostSlotsKeptAfterBatch: Simulator;
     /// Requests to a neighbor that is still copying count toward the limit of all requests, so the replicas of a new region deadlock.
     NewReplicasBlockEachOther: Script("replicas_of_a_new_region_do_not_wait_for_each_other");
+    /// After a restart, a node does not treat its clock bound as promised, so it can break a promise that it sent before the sync.
+    PromiseLostAtRestart: Simulator;
+    /// A ballot leaves the node before a clock bound above that ballot is synced.
+    BallotSentBeforeClockBound: Simulator;
+    /// A promise or the answer to a strong read reports a row or an accepted value that is not synced.
+    UnsyncedStateReported: Simulator;
+    /// An acceptance leaves the node, or counts as the proposer's own vote, before it is synced.
+    AcceptanceSentEarly: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -18,6 +18,7 @@ mod atomic;
 mod canaries;
 mod conflicts;
 mod contended;
+mod early_messages;
 mod former_nodes;
 mod growing;
 mod history_moves;

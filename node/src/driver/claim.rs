@@ -33,7 +33,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Nack { .. } => Claim::Nothing,
         Message::Prepare { .. } | Message::Accept { .. } | Message::Readmit(_) => Claim::Clock,
         // What another node said rests on that one's store.
-        Message::Relayed(_) => Claim::Clock,
+        Message::Relayed(_) => Claim::Nothing,
         Message::Append(_)
         | Message::Committed { .. }
         | Message::Acknowledge { .. }

@@ -243,3 +243,62 @@ async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
     driver.stop(Duration::from_secs(5)).await.unwrap();
     assert!(!handle.flush().await);
 }
+
+#[tokio::test]
+async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
+    use hansa_consistency::configuration::FORMAT_3;
+    use hansa_consistency::message::Vote;
+
+    let fixture = Fixture::with(pair(false));
+    let driver = fixture.start();
+    let handle = driver.handle();
+    handle.format(FORMAT_3);
+    handle.link_up(PEER);
+    fixture.said.wait_for("start_ask").await;
+    let answer = Message::StartAnswer {
+        seen: 0,
+        seen_start: 1,
+        lost: false,
+    };
+    handle.received(from_peer(answer), 0).await;
+    until(&handle, |it| it.status().standing == Standing::Voting).await;
+    // A promise does wait if the clock has passed its synced bound, which can happen in any one round on a busy machine.
+    for round in 0..200 {
+        let vote = Vote {
+            row: row(&format!("key {round}")),
+            epoch: Default::default(),
+            round: round as u64,
+        };
+        let ballot = Ballot {
+            n: Hlc::from_ms(now().wall_ms).0,
+            origin: Origin {
+                node: PEER,
+                incarnation: 3,
+            },
+        };
+        let prepare = Message::Prepare {
+            vote: vote.clone(),
+            ballot,
+        };
+        let accept = Message::Accept {
+            vote,
+            ballot,
+            value: Arc::default(),
+            next: None,
+        };
+        fixture.store.set(Disk::Hangs);
+        handle.received(from_peer(prepare), 0).await;
+        handle.received(from_peer(accept), 0).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        let left_early = fixture.said.count("promised") > round;
+        let accepted = fixture.said.count("accepted");
+        fixture.store.set(Disk::Works);
+        assert_eq!(accepted, round, "before the sync");
+        assert!(handle.flush().await);
+        assert_eq!(fixture.said.count("accepted"), round + 1);
+        if left_early {
+            return;
+        }
+    }
+    panic!("every promise waited for its sync");
+}
