@@ -599,6 +599,12 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
+    /// An acceptor does not store one of the pages of request IDs that a write has changed.
+    RequestIdPageNotRewritten: Stories("request_ids");
+    /// A shard transfer copies accepted values without the request IDs that are stored in pages.
+    PagedRequestIdsNotCopied: Stories("request_ids");
+    /// An acceptor stores request IDs in pages before all nodes can read stored format 3.
+    RequestIdsPagedBeforeFormat3: Stories("request_ids");
     /// A descending scan returns its rows in ascending order.
     DescendingScanAscends: Simulator;
     /// A page of a descending scan skips its first row.

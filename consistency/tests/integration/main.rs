@@ -29,6 +29,7 @@ mod long_cut;
 mod many_shards;
 mod matrix;
 mod repaired;
+mod request_ids;
 mod scripts;
 mod shares;
 mod siblings;

@@ -6062,7 +6062,7 @@ pub struct PeerLoss {
 /// One frame on a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10")]
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10, 11")]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -6084,6 +6084,9 @@ pub mod peer_frame {
         /// The accepting node is shutting down.
         #[prost(message, tag = "10")]
         Closing(super::PeerClosing),
+        /// A protocol message whose strong value has many request IDs. Sent only from format 3 on.
+        #[prost(message, tag = "11")]
+        EnvelopeWithRequestIds(super::PeerEnvelopeWithRequestIds),
     }
 }
 /// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
@@ -6091,6 +6094,16 @@ pub mod peer_frame {
 /// ignore it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerClosing {}
+/// A protocol message whose strong value was sent with an empty table of request IDs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerEnvelopeWithRequestIds {
+    /// The message.
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<Envelope>,
+    /// The table, as its difference from the last table that this stream carried for the same row.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub difference: ::prost::bytes::Bytes,
+}
 /// The state of a node's access rules and audit log. A node that never sends this message does not support
 /// access rules.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
