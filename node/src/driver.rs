@@ -19,6 +19,10 @@
 //! syncs. A write that is not yet durable is *pending*. Each step reads the store with the pending writes laid over it,
 //! so the core always sees its own writes.
 //!
+//! A batch has one write for each record, however many of its steps wrote that record. The log positions and the store
+//! sequence change in nearly every step, so the core encodes them only once for each group
+//! ([`Replica::take_bookkeeping`]).
+//!
 //! # When replies and messages leave
 //!
 //! The core's memory is ahead of the disk. The driver must therefore hold back anything that a crash could make untrue:
@@ -29,6 +33,8 @@
 //!   The reply also requires that no group is in flight. The message requires that the state that it reports is durable
 //!   (`driver/claim.rs`). A message that the node only relays for another node is exempt from the condition on its
 //!   step.
+//! - A message of the strong register names the newest write that it depends on. It also leaves immediately, whatever its step wrote,
+//!   if the sequence file has reached that write ([`Envelope::may_leave_early`]).
 //! - Everything else leaves in order, after the sync of its group. Messages from the node to itself follow the same
 //!   rules.
 //! - A vote also waits until the sequence file holds its group's *store sequence*, a counter that increases as the node

@@ -466,6 +466,32 @@ async fn many_writes_share_few_syncs() {
 }
 
 #[tokio::test]
+async fn the_last_group_before_a_stop_is_stored_with_its_bookkeeping() {
+    let fixture = Fixture::new();
+    let driver = fixture.start();
+    let handle = driver.handle();
+    put(&handle, "first", Level::Eventual).await.unwrap();
+    fixture.store.set(Disk::Hangs);
+    // The first of these writes blocks the disk, so the second stays in the open group.
+    let mut writes = Vec::new();
+    for entries in 2..=3 {
+        let writer = handle.clone();
+        writes.push(tokio::spawn(async move {
+            put(&writer, "key", Level::Eventual).await
+        }));
+        until(&handle, |driver| driver.status().entries_applied >= entries).await;
+    }
+    handle.mailbox.stop();
+    fixture.store.set(Disk::Works);
+    driver.stop(Duration::from_secs(60)).await.unwrap();
+    for write in writes {
+        write.await.unwrap().unwrap();
+    }
+    assert_eq!(fixture.sequence().current(), stored_sequence(&fixture));
+    assert_eq!(fixture.start().handle().status().entries_applied, 3);
+}
+
+#[tokio::test]
 async fn votes_wait_for_the_sequence_file_and_the_end_brings_it_up_to_date() {
     votes_wait_for_the_sequence_file(Fixture::new()).await;
 }

@@ -81,6 +81,11 @@ impl Tip {
         self.with_store(|store| changes::read(store, &self.resolved, from, ends, self.room))
     }
 
+    /// Reads one page of changes as they were logged. May wait for the disk.
+    pub(crate) fn read_log(&self, from: (&Cursor, &Filter)) -> Result<Page, ChangesError> {
+        self.with_store(|store| changes::read_log(store, &self.resolved, from, self.room))
+    }
+
     /// The rows that end by themselves. Reads all, for as long as somebody holds `by`.
     pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
         self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))

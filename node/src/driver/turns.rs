@@ -113,13 +113,14 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(
-        origin: ReplicaOrigin,
+        mut origin: ReplicaOrigin,
         around: PipelineShared,
         pipeline: Pipeline,
         prefetch: Prefetch,
         status: watch::Sender<Arc<Status>>,
         condition: watch::Sender<Condition>,
     ) -> Turns {
+        origin.replica.defer_bookkeeping();
         Turns {
             replica: Some(origin.replica),
             config: origin.config,
@@ -459,6 +460,9 @@ impl Turns {
                     self.nothing_under_way() && in_file >= envelope.store_sequence
                 }
             };
+        // The sequence file is never ahead of the synced store.
+        let at_once =
+            at_once || envelope.may_leave_early(progress.sequence.load(Ordering::Acquire));
         if !at_once && !self.around.rules.broken(DiskMutant::SentBeforeSync) {
             self.open.send(to, envelope);
         } else if to == self.around.node {
@@ -536,8 +540,12 @@ impl Turns {
         }
     }
 
-    /// Completes the open group for the pipeline, and opens the next one.
+    /// Completes the open group with the replica's bookkeeping, and opens the next group. Every group that goes to the pipeline must
+    /// come from here, because a batch without its bookkeeping corrupts the store.
     fn close_group(&mut self) -> Group {
+        if let Some(bookkeeping) = self.replica.as_mut().map(Replica::take_bookkeeping) {
+            self.write(bookkeeping);
+        }
         self.open.batch = self.pending.share(self.open.number);
         let next = self.open.successor();
         std::mem::replace(&mut self.open, next)
@@ -821,7 +829,7 @@ impl Turns {
             }
         }
         match self.reopen() {
-            Ok(replica) => self.replica = Some(replica),
+            Ok(replica) => self.replica.insert(replica).defer_bookkeeping(),
             // Tried again with the next probe.
             Err(true) => return,
             Err(false) => return self.give_up("cannot reopen the store"),
