@@ -11,6 +11,7 @@ use hansa_proto::v1::peer_frame::Body;
 use prost::Message as _;
 use tokio::sync::Notify;
 
+use super::request_ids::QueuedRequestIds;
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX};
 
 /// A frame on its way, with what is counted of it.
@@ -19,18 +20,21 @@ pub(super) struct Parcel {
     pub(super) frame: PeerFrame,
     /// The message's kind.
     pub(super) kind: &'static str,
-    /// Its encoded length.
+    /// Its encoded length, plus the estimated size of `request_ids`.
     pub(super) bytes: usize,
+    /// The request IDs that were taken out of the message, and are not encoded yet.
+    pub(super) request_ids: Option<QueuedRequestIds>,
 }
 
 impl Parcel {
-    /// Something that is no message of the core.
+    /// A parcel with a complete frame.
     pub(super) fn of(kind: &'static str, body: Body) -> Parcel {
         let frame = PeerFrame { body: Some(body) };
         Parcel {
             bytes: frame.encoded_len(),
             frame,
             kind,
+            request_ids: None,
         }
     }
 }
@@ -114,19 +118,21 @@ impl Outbox {
             return false;
         }
         inner.bytes += parcel.bytes;
+        // A stream waits only after it has found the queue empty.
+        let was_empty = inner.parcels.is_empty();
         inner.parcels.push_back(parcel);
         drop(inner);
-        self.filled.notify_waiters();
+        if was_empty {
+            self.filled.notify_waiters();
+        }
         true
     }
 
     /// The next parcel for a stream; `None` when another stream has taken its place, the link is down, or the outbox is finished.
     pub(super) async fn next(&self, stream: u64) -> Option<Parcel> {
         loop {
+            // Created before the check, so that a push after the check is not missed. It takes no lock until it is polled.
             let filled = self.filled.notified();
-            tokio::pin!(filled);
-            // Before looking, so that what is pushed after the look is not missed.
-            filled.as_mut().enable();
             {
                 let mut inner = self.lock();
                 if inner.stream != stream {
@@ -154,6 +160,7 @@ mod tests {
             frame: PeerFrame::default(),
             kind: "test",
             bytes,
+            request_ids: None,
         }
     }
 
