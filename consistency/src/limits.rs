@@ -76,6 +76,21 @@ pub const OPEN_REQUESTS_MAX: usize = 65_536;
 /// Sessions whose latest request id one strong row remembers.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 
+/// The highest strong version of a row that tombstone collection removes. New rows of a shard start above the versions of its removed
+/// rows, so this limit leaves each of them more than a billion strong writes.
+pub(crate) const COLLECTED_VERSION_MAX: u32 = 3 << 30;
+
+/// The average number of request IDs in a full stored page. A table up to this size is stored and sent as part of its value, because a
+/// separate record or a difference would save little.
+pub(crate) const REQUEST_IDS_PER_PAGE: usize = 8;
+
+/// The size of one generation of cached tables of request IDs, in encoded bytes: 64 full tables. The acceptor has a cache of two
+/// generations, and all outgoing links share another.
+pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
+
+/// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that one link gets: two full tables.
+pub(crate) const REQUEST_ID_LINK_BYTES_MIN: usize = 128 << 10;
+
 /// Entries in one answer to a pull, bytes. Well under the 4 MiB message bound of the wire.
 pub const PULL_BYTES_MAX: usize = 1 << 20;
 

@@ -18,6 +18,7 @@
 //! | `repair.rs` | Comparing and repairing rows |
 //! | `format1.rs` | Recovering votes in stored format 1 |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
+//! | `request_ids.rs` | Sending the request IDs of strong values as differences |
 
 use std::sync::Arc;
 
@@ -37,12 +38,14 @@ mod format1;
 mod history;
 mod keyspaces;
 mod repair;
+mod request_ids;
 mod seal;
 mod transfer;
 
 pub use format1::{Handover, HandoverRest, Readmit};
 pub(crate) use history::{HISTORY_ROUND, HistoryPage, HistoryRequest, HistoryRun};
 pub use repair::{Repair, secret};
+pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 
@@ -59,6 +62,7 @@ pub struct Envelope {
     pub incarnation: u32,
     /// The sender's store sequence; that of its first unanswered start while it asks what it may have lost.
     /// Durable when the message carries a vote, is a heartbeat, or tells of the sender's log.
+    /// In a message of the strong register, it is the sequence of the newest write that the message depends on.
     pub store_sequence: u64,
     /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the message.
     pub configuration: u64,

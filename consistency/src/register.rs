@@ -74,6 +74,7 @@
 //! 8. [`watermark`]: replaces the slots of rows that were garbage-collected.
 //! 9. [`bundle`]: several registers in one strong value.
 //! 10. [`fence`]: fencing numbers, and the value that a failed compare-and-set reports.
+//! 11. `paged`: the stored form of a value that has many request IDs.
 
 pub mod acceptor;
 pub mod batch;
@@ -81,6 +82,7 @@ pub mod bundle;
 pub mod delegation;
 pub mod fence;
 pub mod kept;
+pub(crate) mod paged;
 pub mod proposer;
 pub mod reader;
 pub mod strong_value;

@@ -2,7 +2,7 @@
 //!
 //! An acceptor never promises or accepts a ballot below one that it has promised, even after a crash. The methods here
 //! change only memory. The caller of [`Acceptor::prepare`] or [`Acceptor::accept`] must store the change durably before
-//! it sends the response.
+//! it sends the response. For a promise, it is enough to have stored a higher ballot that a restart treats as promised.
 
 use std::sync::Arc;
 

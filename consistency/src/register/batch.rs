@@ -15,7 +15,7 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::NodeId;
 use crate::register::proposer::Eventual;
-use crate::register::strong_value::{Operation, Outcome, StrongValue};
+use crate::register::strong_value::{Operation, Outcome, StrongValue, put_each};
 use crate::version::Origin;
 
 /// A group as its coordinator hands it over.
@@ -78,7 +78,7 @@ impl Encode for Batch {
         out.put(&self.proposer);
         out.number(self.group);
         out.number(self.oldest);
-        out.list(self.operations.iter().cloned());
+        put_each(out, self.operations.iter());
         out.option(self.eventual.as_ref());
     }
     fn decode(input: &mut Decoder) -> Decoded<Batch> {
@@ -97,7 +97,7 @@ pub use {Batch as Errand, Batches as Errands};
 
 impl Encode for Batches {
     fn encode(&self, out: &mut Encoder) {
-        out.list(self.0.iter().cloned());
+        put_each(out, self.0.iter());
     }
     fn decode(input: &mut Decoder) -> Decoded<Batches> {
         Ok(Batches(input.list("errands")?))
@@ -120,7 +120,7 @@ impl Encode for Eventual {
 impl Encode for Executed {
     fn encode(&self, out: &mut Encoder) {
         out.put(self.value.as_ref());
-        out.list(self.outcomes.iter().cloned());
+        put_each(out, self.outcomes.iter());
         out.bool(self.absorbed);
         out.bool(self.recalled);
         out.put(&self.moment);

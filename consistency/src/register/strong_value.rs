@@ -14,15 +14,17 @@
 //! get [`Outcome::Unknown`] too.
 
 mod expiring;
+pub(crate) mod request_ids;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::request_ids::{Remembered, RequestIds};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::limits::GROUPS_KEPT_MAX;
+use crate::limits::{COLLECTED_VERSION_MAX, GROUPS_KEPT_MAX};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 use crate::register::batch::Batch;
@@ -39,14 +41,14 @@ const PROPOSERS_MAX: usize = 64;
 /// The value chosen under some ballot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StrongValue {
-    /// Strong writes so far.
+    /// Strong writes so far. It stops at `u32::MAX`, where only counters and distinct counts accept further strong writes.
     pub strong_version: u32,
     /// The row's merged state, eventual writes absorbed so far included; `None` = never written.
     pub state: Option<State>,
     /// The join of the contexts of its writers and of everything absorbed.
     pub deps: Context,
     groups: BTreeMap<Origin, Groups>,
-    dedup: BTreeMap<u64, Remembered>,
+    dedup: RequestIds,
     dedup_watermark: Hlc,
 }
 
@@ -65,14 +67,6 @@ struct Groups {
 struct Group {
     number: u64,
     outcomes: Vec<Outcome>,
-}
-
-/// The latest request of a client session on this row.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Remembered {
-    id: RequestId,
-    outcome: Outcome,
-    hlc: Hlc,
 }
 
 /// What a strong operation does.
@@ -143,7 +137,7 @@ pub enum Outcome {
     },
     /// The request id is older than what is remembered: it may have taken effect.
     Unknown,
-    /// It would overflow a counter; not applied.
+    /// It would overflow a counter or the strong version; not applied.
     Overflow,
     /// The row would hold too many siblings; not applied.
     TooManySiblings,
@@ -181,10 +175,12 @@ impl StrongValue {
     pub fn watermark(&self, promised: Ballot) -> Watermark {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         let behind = |remembered: &Remembered| Hlc(remembered.id.issued.0 + 1);
-        let issued = self.dedup.values().map(behind).max();
+        let issued = self.dedup.iter().map(behind).max();
         Watermark {
             ballot: promised,
-            strong_version: self.strong_version.max(state),
+            // Only the versions that the state contains must never be used again. A busy counter has none, and must not exhaust
+            // the versions of its shard's new rows.
+            strong_version: self.strong_version.min(COLLECTED_VERSION_MAX).max(state),
             issued: self.dedup_watermark.max(issued.unwrap_or(Hlc::ZERO)),
         }
     }
@@ -207,6 +203,45 @@ impl StrongValue {
         if !rules.broken(Mutant::StrongValueWithoutDeps) {
             self.deps.join(context);
         }
+    }
+
+    /// The latest request ID and outcome of each recent session.
+    pub(crate) fn request_ids(&self) -> &RequestIds {
+        &self.dedup
+    }
+
+    /// Replaces the table of request IDs, and returns the previous table.
+    pub(crate) fn replace_request_ids(&mut self, table: RequestIds) -> RequestIds {
+        std::mem::replace(&mut self.dedup, table)
+    }
+
+    /// The approximate size of the encoded value in bytes. Computing it does not encode the request IDs.
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        let mut out = Encoder::default();
+        self.encode_without_request_ids(&mut out);
+        out.len() + self.dedup.estimated_bytes()
+    }
+
+    /// Encodes the value as if its table of request IDs were empty.
+    pub fn encode_without_request_ids(&self, out: &mut Encoder) {
+        self.encode_with(out, std::iter::empty());
+    }
+
+    fn encode_with<'a>(
+        &self,
+        out: &mut Encoder,
+        request_ids: impl ExactSizeIterator<Item = &'a Remembered>,
+    ) {
+        out.number(u64::from(self.strong_version));
+        out.option(self.state.as_ref());
+        out.put(&self.deps);
+        out.number(self.groups.len() as u64);
+        for (proposer, groups) in &self.groups {
+            out.put(proposer);
+            out.put(groups);
+        }
+        put_each(out, request_ids);
+        out.put(&self.dedup_watermark);
     }
 
     /// Whether the state lacks something of an eventual state.
@@ -309,6 +344,10 @@ impl StrongValue {
             let etag = self.etag_at(place.hlc);
             return Outcome::ConditionFailed { etag };
         }
+        let needs_version = !matches!(place.value_type, ValueType::Counter | ValueType::Distinct);
+        if needs_version && self.latest_version() == u32::MAX {
+            return Outcome::Overflow;
+        }
         let Some(change) = self.change(operation, index, place) else {
             return match place.value_type {
                 ValueType::Multi => Outcome::TooManySiblings,
@@ -376,15 +415,21 @@ impl StrongValue {
         Bundle::of(self.state.as_ref().and_then(State::bytes))
     }
 
+    /// Whether the row rejects strong writes because it has used all strong versions.
+    pub(crate) fn is_out_of_versions(&self) -> bool {
+        let is_unversioned = matches!(self.state, Some(State::Counter(_) | State::Distinct(_)));
+        self.latest_version() == u32::MAX && !is_unversioned
+    }
+
+    fn latest_version(&self) -> u32 {
+        let state = self.state.as_ref().map_or(0, State::strong_version);
+        state.max(self.strong_version)
+    }
+
     fn next_version(&self, index: u16, rules: Rules) -> u32 {
-        let seen = self
-            .state
-            .as_ref()
-            .map_or(0, State::strong_version)
-            .max(self.strong_version);
         // A group that shared one version would let its own operations overwrite each other.
         let shared = rules.broken(Mutant::GroupSharesDot) && index > 0;
-        seen + u32::from(!shared)
+        self.latest_version().saturating_add(u32::from(!shared))
     }
 
     /// The state that performing the operation merges in; `None` when the row can not take it.
@@ -492,7 +537,7 @@ impl StrongValue {
         if rules.broken(Mutant::NoDedup) {
             return None;
         }
-        match self.dedup.get(&id.session) {
+        match self.dedup.get(id.session) {
             Some(known) if known.id.seq == id.seq => Some(known.outcome.clone()),
             Some(known) if known.id.seq > id.seq => Some(Outcome::Unknown),
             _ => (id.issued < self.dedup_watermark).then_some(Outcome::Unknown),
@@ -502,14 +547,14 @@ impl StrongValue {
     /// Whether one of these operations is a repeated request whose outcome is remembered.
     pub fn recalls_any(&self, operations: &[Operation]) -> bool {
         operations.iter().filter_map(|o| o.request).any(|id| {
-            let known = self.dedup.get(&id.session);
+            let known = self.dedup.get(id.session);
             known.is_some_and(|known| known.id.seq == id.seq)
         })
     }
 
     fn remember(&mut self, mut id: RequestId, outcome: Outcome, place: Place) {
         let hlc = place.hlc;
-        if let Some(known) = self.dedup.get(&id.session) {
+        if let Some(known) = self.dedup.get(id.session) {
             debug_assert!(
                 known.id.seq < id.seq || place.rules.has_mutant(),
                 "a request is applied only if it is newer than the last request of its session"
@@ -518,17 +563,13 @@ impl StrongValue {
             // when it is evicted, the watermark must cover them all.
             id.issued = id.issued.max(known.id.issued);
         }
-        self.dedup
-            .insert(id.session, Remembered { id, outcome, hlc });
+        self.dedup.insert(Remembered { id, outcome, hlc });
         while self.dedup.len() > place.dedup_sessions {
-            let oldest = self
-                .dedup
-                .iter()
-                .min_by_key(|(session, r)| (r.hlc, **session));
-            let Some((session, evicted)) = oldest.map(|(s, r)| (*s, r.id)) else {
+            let oldest = self.dedup.iter().min_by_key(|it| (it.hlc, it.id.session));
+            let Some(evicted) = oldest.map(|it| it.id) else {
                 return;
             };
-            self.dedup.remove(&session);
+            self.dedup.remove(evicted.session);
             if !place.rules.broken(Mutant::DedupFloorNotRaised) {
                 self.dedup_watermark = self.dedup_watermark.max(Hlc(evicted.issued.0 + 1));
             }
@@ -564,6 +605,17 @@ impl StrongValue {
             };
             self.groups.remove(&origin);
         }
+    }
+}
+
+/// Encodes borrowed items in the format of [`Encoder::list`].
+pub(crate) fn put_each<'a, T: Encode + 'a>(
+    out: &mut Encoder,
+    items: impl ExactSizeIterator<Item = &'a T>,
+) {
+    out.number(items.len() as u64);
+    for item in items {
+        out.put(item);
     }
 }
 
@@ -712,7 +764,7 @@ impl Encode for Outcome {
 impl Encode for Group {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.number);
-        out.list(self.outcomes.iter().cloned());
+        put_each(out, self.outcomes.iter());
     }
     fn decode(input: &mut Decoder) -> Decoded<Group> {
         Ok(Group {
@@ -726,7 +778,7 @@ impl Encode for Groups {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.watermark);
         out.put(&self.hlc);
-        out.list(self.groups.iter().cloned());
+        put_each(out, self.groups.iter());
     }
     fn decode(input: &mut Decoder) -> Decoded<Groups> {
         Ok(Groups {
@@ -737,29 +789,9 @@ impl Encode for Groups {
     }
 }
 
-impl Encode for Remembered {
-    fn encode(&self, out: &mut Encoder) {
-        out.put(&self.id);
-        out.put(&self.outcome);
-        out.put(&self.hlc);
-    }
-    fn decode(input: &mut Decoder) -> Decoded<Remembered> {
-        Ok(Remembered {
-            id: input.get()?,
-            outcome: input.get()?,
-            hlc: input.get()?,
-        })
-    }
-}
-
 impl Encode for StrongValue {
     fn encode(&self, out: &mut Encoder) {
-        out.number(u64::from(self.strong_version));
-        out.option(self.state.as_ref());
-        out.put(&self.deps);
-        out.list(self.groups.iter().map(|(o, g)| (*o, g.clone())));
-        out.list(self.dedup.values().cloned());
-        out.put(&self.dedup_watermark);
+        self.encode_with(out, self.dedup.iter());
     }
     fn decode(input: &mut Decoder) -> Decoded<StrongValue> {
         Ok(StrongValue {
@@ -770,11 +802,7 @@ impl Encode for StrongValue {
                 .list::<(Origin, Groups)>("groups")?
                 .into_iter()
                 .collect(),
-            dedup: input
-                .list::<Remembered>("request ids")?
-                .into_iter()
-                .map(|r| (r.id.session, r))
-                .collect(),
+            dedup: RequestIds::from_entries(input.list("request ids")?),
             dedup_watermark: input.get()?,
         })
     }
@@ -788,7 +816,6 @@ crate::codec::round_trip::round_trip_tests!(
     Outcome,
     Group,
     Groups,
-    Remembered,
     StrongValue
 );
 

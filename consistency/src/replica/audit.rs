@@ -1,8 +1,8 @@
 //! Compares a replica's state in memory with its store.
 //!
 //! A step must store everything that a restart needs in the same batch as the change itself. If it does not, the fault shows only when
-//! the node crashes before the next write of that record. The audit finds such a fault without a crash. It reads all metadata, so only
-//! tests call it.
+//! the node crashes before the next write of that record. The audit finds such a fault without a crash. It reads all metadata and
+//! slots, so only tests call it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -23,7 +23,7 @@ impl Replica {
     /// the sum over its shards. `reader` must show the writes of all steps.
     ///
     /// # Errors
-    /// [`Damaged`] if a record of metadata is damaged.
+    /// [`Damaged`] if a record of metadata or of a slot is damaged.
     pub fn audit(&self, reader: &dyn Reader) -> Result<Vec<String>, Damaged> {
         // A removed node keeps the records of the shards that it has released.
         if self.is_removed() {
@@ -31,6 +31,7 @@ impl Replica {
         }
         let mut faults = self.audit_tally();
         faults.extend(self.audit_log_positions(reader)?);
+        faults.extend(self.audit_request_ids(reader)?);
         let epochs: BTreeMap<_, ShardEpoch> = by_shard(reader, layout::EPOCH, layout::epoch_of)?;
         faults.extend(self.audit_records("epoch", epochs, |it| it.epoch));
         let seals: BTreeMap<_, Seals> = by_shard(reader, layout::SEALS, layout::seals_of)?;

@@ -55,6 +55,8 @@ pub struct BatchSizes {
     pub spread_scan_bytes: usize,
     /// Shards that one step scans for quota rows.
     pub spread_scan_shards: usize,
+    /// Request IDs in one stored page of an accepted value, on average.
+    pub request_ids_per_page: usize,
 }
 
 impl Default for BatchSizes {
@@ -82,6 +84,7 @@ impl Default for BatchSizes {
             spread_rows: limits::SPREAD_ROWS_AT_ONCE,
             spread_scan_bytes: limits::SPREAD_SCAN_BYTES,
             spread_scan_shards: limits::SPREAD_SCAN_SHARDS,
+            request_ids_per_page: limits::REQUEST_IDS_PER_PAGE,
         }
     }
 }

@@ -49,8 +49,8 @@
 //!
 //! # Invariants
 //!
-//! * A vote is durable before it leaves the node or a reply depends on it. A node that may have lost votes does not
-//!   vote.
+//! * An acceptance is durable before it leaves the node or a reply depends on it. A promise leaves the node only if its record or
+//!   a higher clock bound is durable. A node that may have lost votes does not vote.
 //! * Votes from different shard epochs never count together.
 //! * A coordinator proposes one batch of its own per row at a time. Further batches can be in progress at the row's
 //!   owner.
@@ -70,17 +70,21 @@
 //! 8. `combining.rs`: forwarding batches to the owner of a contended row.
 //! 9. `recovery.rs`: completing the writes of crashed coordinators.
 //! 10. `reach.rs`: quorum reachability, timeouts and early errors.
+//! 11. `stored.rs`: the stored records of accepted values and their request IDs.
+//! 12. `dependencies.rs`: the writes that each message waits for, and the restart promise.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
 pub(super) mod combining;
 pub(super) mod coordinator;
 pub(super) mod delegation;
+pub(super) mod dependencies;
 pub(super) mod group;
 pub(super) mod kept;
 pub(super) mod reach;
 pub(super) mod read;
 pub(super) mod recovery;
+mod stored;
 
 use std::collections::BTreeMap;
 
@@ -99,6 +103,9 @@ pub(super) struct StrongState {
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,
     unsettled: recovery::Unsettled,
+    /// The writes that messages must wait for.
+    dependencies: dependencies::Dependencies,
+    tables: stored::StoredTables,
     /// Promises that were answered without being written. Only a mutant makes any.
     unwritten: BTreeMap<Row, Ballot>,
 }

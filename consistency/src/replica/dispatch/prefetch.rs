@@ -69,7 +69,7 @@ impl Replica {
                 };
                 for row in parts.iter().filter_map(Command::row) {
                     match request.level {
-                        Level::Strong => prefetch_register(row, reads),
+                        Level::Strong => self.prefetch_register(row, reads),
                         Level::Eventual | Level::Session => prefetch_row(row, reads),
                     }
                 }
@@ -125,12 +125,12 @@ impl Replica {
             Message::Transfer(Transfer::Fetch(fetch)) => self.prefetch_fetch(fetch, reads),
             Message::Transfer(Transfer::Page(page)) => {
                 for vote in &page.votes {
-                    prefetch_register(&vote.row, reads);
+                    self.prefetch_register(&vote.row, reads);
                 }
             }
             Message::Collect(collect) => {
                 for tombstone in &collect.rows {
-                    prefetch_register(&tombstone.row, reads);
+                    self.prefetch_register(&tombstone.row, reads);
                 }
             }
             Message::Repair(Repair::Rows { rows, .. }) => {
@@ -147,7 +147,7 @@ impl Replica {
             other => {
                 let row = other.register_row();
                 if let Some(row) = row.filter(|it| self.shards.contains_key(&it.shard())) {
-                    prefetch_register(row, reads);
+                    self.prefetch_register(row, reads);
                 }
             }
         }
@@ -171,11 +171,20 @@ impl Replica {
             Timer::Slots(from) => {
                 let (records, bytes) = (self.batches.scanned_slots, RANGE_BYTES_MAX);
                 let range = ScanRange::new(Family::Slot, from.clone(), None, records, bytes);
-                for row in accepted_rows(range, reads) {
+                for (row, _) in accepted_rows(range, reads) {
                     prefetch_row(&row, reads);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// A row and its acceptor state.
+    fn prefetch_register(&self, row: &Row, reads: &mut dyn Prefetcher) {
+        prefetch_row(row, reads);
+        reads.get(Family::Slot, &layout::slot(row, layout::PROMISED));
+        if let Some(record) = reads.get(Family::Slot, &layout::slot(row, layout::ACCEPTED)) {
+            self.prefetch_request_ids(row, &record, reads);
         }
     }
 
@@ -317,9 +326,11 @@ impl Replica {
         let bytes = self.retention.page_bytes.min(TRANSFER_PAGE_BYTES);
         let range = shard_range(Family::Slot, fetch.shard, &fetch.after, usize::MAX, bytes);
         if let Some(range) = range.filter(|_| fetch.votes != Votes::None) {
-            let rows = accepted_rows(range, reads);
-            if fetch.votes == Votes::BareValues {
-                for row in rows {
+            for (row, record) in accepted_rows(range, reads) {
+                if fetch.votes != Votes::Ballots {
+                    self.prefetch_request_ids(&row, &record, reads);
+                }
+                if fetch.votes == Votes::BareValues {
                     prefetch_row(&row, reads);
                 }
             }
@@ -342,21 +353,13 @@ impl Replica {
             }
         });
         for row in tombstones {
-            prefetch_register(&row, reads);
+            self.prefetch_register(&row, reads);
         }
     }
 }
 
 fn prefetch_row(row: &Row, reads: &mut dyn Prefetcher) {
     reads.get(Family::Data, row.as_bytes());
-}
-
-/// A row and its acceptor state.
-fn prefetch_register(row: &Row, reads: &mut dyn Prefetcher) {
-    prefetch_row(row, reads);
-    for part in [layout::PROMISED, layout::ACCEPTED] {
-        reads.get(Family::Slot, &layout::slot(row, part));
-    }
 }
 
 fn prefetch_changes(entry: &Entry, reads: &mut dyn Prefetcher) {
@@ -388,12 +391,12 @@ fn prefetch_ranges(
     }
 }
 
-/// Requests a range of slots, and returns the rows that have an accepted value in it.
-fn accepted_rows(range: ScanRange, reads: &mut dyn Prefetcher) -> Vec<Row> {
+/// Requests a range of slots, and returns the accepted values in it, each as its row and its record.
+fn accepted_rows(range: ScanRange, reads: &mut dyn Prefetcher) -> Vec<(Row, Bytes)> {
     let mut rows = Vec::new();
-    reads.scan(range, &mut |key, _| {
+    reads.scan(range, &mut |key, record| {
         if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
-            rows.push(row);
+            rows.push((row, record.clone()));
         }
     });
     rows

@@ -543,6 +543,7 @@ impl Replica {
 
     /// Deletes a row's slot, and returns the watermark that has to stand in for it.
     fn drop_slot(&mut self, turn: &mut Turn<'_>, row: &Row, slot: Slot) -> Watermark {
+        self.delete_request_ids(turn, row);
         for part in [layout::PROMISED, layout::ACCEPTED] {
             let key = layout::slot(row, part);
             if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {

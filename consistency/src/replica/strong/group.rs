@@ -58,6 +58,8 @@ pub(crate) struct Group {
     /// Whether a higher ballot stood in its way: then it is prepared.
     pub(crate) refused: bool,
     pub(crate) round: u64,
+    /// When the current round times out.
+    pub(crate) round_ends: Duration,
     pub(crate) round_trips: u8,
     pub(crate) phase: GroupPhase,
 }

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{Row, ShardId};
 use crate::layout;
@@ -103,7 +102,7 @@ impl Replica {
     }
 
     fn look_at_slot(&mut self, turn: &Turn<'_>, row: Row, value: &Bytes) -> Result<(), Damaged> {
-        let accepted = Accepted::from_record(value).map_err(|e| damaged(Family::Slot, &e))?;
+        let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
         // A damaged row costs a refill, not the vote: it stays unsettled.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
         let is_held = self.shards.contains_key(&row.shard());

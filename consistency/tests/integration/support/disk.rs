@@ -20,12 +20,15 @@ pub(crate) struct Disk {
     used_pending: Cell<bool>,
     /// Records whose checksum does not hold, until they are written again.
     damaged: BTreeSet<Key>,
+    /// The total size of the values that were written.
+    pub(crate) written_bytes: usize,
 }
 
 impl Disk {
     /// Takes a batch in: readers see it, a crash loses it until [`Disk::sync`].
     pub(crate) fn write(&mut self, writes: Vec<Write>) {
         for write in writes {
+            self.written_bytes += write.value.as_ref().map_or(0, Bytes::len);
             self.damaged.remove(&(write.family, write.key.clone()));
             self.pending.insert((write.family, write.key), write.value);
         }

@@ -45,6 +45,8 @@ pub(crate) struct Post {
     pub(crate) held: Vec<Mail>,
     /// Where bytes are counted.
     pub(crate) inlet: Option<Inlet>,
+    /// If set, receives a copy of every message between two nodes, in the order of sending.
+    pub(crate) recorded: Option<Vec<Mail>>,
 }
 
 /// The one link over which some nodes get all that others send them. It carries one message after the other.
@@ -102,6 +104,9 @@ impl Post {
         }
         let inlet = self.inlet.as_mut().filter(|it| it.carries(&mail));
         let left = inlet.map_or(now, |it| it.carry(now, &mail.envelope.message));
+        if let Some(recorded) = self.recorded.as_mut().filter(|_| !near) {
+            recorded.push(mail.clone());
+        }
         self.sent += 1;
         self.under_way.insert((left + latency, self.sent), mail);
     }

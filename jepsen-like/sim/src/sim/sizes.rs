@@ -75,6 +75,7 @@ impl Sizes {
         ] {
             draw(bytes, [1, 1, 300, 1000], scale);
         }
+        draw(&mut batches.request_ids_per_page, [1, 1, 2, 3], 1);
         sizes
     }
 

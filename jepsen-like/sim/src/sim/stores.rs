@@ -43,13 +43,17 @@ const SHARD_METADATA: [&[u8]; 5] = [
     layout::HISTORY,
 ];
 
-/// Checks the properties `audit` and `stray_data` at a running node. Returns the first violation and its property.
+/// Checks the properties `audit` and `stray_data` at a running node, and collects the result of `early_messages.rs`. Returns the first
+/// violation and its property.
 pub(super) fn check_node(node: &Node, now_us: u64) -> Option<(&'static str, String)> {
+    let located = |text: String| format!("node {} at {} ms: {text}", node.id.0, now_us / 1000);
+    if let Some(violation) = &node.early.violation {
+        return Some(("early_messages", located(violation.clone())));
+    }
     let replica = node.replica.as_ref()?;
     if node.disk.is_damaged() || node.disk.hides_pending {
         return None;
     }
-    let located = |text: String| format!("node {} at {} ms: {text}", node.id.0, now_us / 1000);
     let faults = replica.audit(&node.disk);
     let faults = faults.unwrap_or_else(|damage| vec![damage.to_string()]);
     if let Some(fault) = faults.into_iter().next() {
@@ -223,7 +227,7 @@ fn unsettled_value(world: &World, node: &Node) -> Option<String> {
     }
     find_record(&node.disk, Family::Slot, &[], |key, record| {
         let (row, _) = layout::slot_row(key).filter(|it| it.1 == layout::ACCEPTED)?;
-        let accepted = Accepted::from_record(record).ok()?;
+        let accepted = Accepted::from_slot_record(record).ok()?;
         let stored = node.disk.get(Family::Data, row.as_bytes()).ok()?;
         let chosen = stored.and_then(|it| Some(Record::from_record(&it).ok()?.chosen));
         let mut voters = world.topology().voting_regions(row.shard().keyspace);

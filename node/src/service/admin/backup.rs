@@ -1,12 +1,9 @@
 //! The node's side of backup and restore: reads shards page by page, and merges pages back in.
 //!
-//! A *page* is a record in the core's encoding. It holds the format version, the cluster, and then rows until its end.
-//! Each row has a partition key, a sort key, an element and a state. A page contains no storage keys, because they
-//! identify the keyspace and shard by number, and the numbers can differ in the cluster that restores the backup.
+//! [`hansa_backup::page`] defines the format of a page.
 //!
 //! See `docs/operate/backup.md`. The tests are in `backup/tests.rs`.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use hansa_consistency::codec::{DecodeError, Decoder, Encode as _, Encoder};
+use hansa_backup::page::PageBuilder;
+use hansa_consistency::codec::{DecodeError, Encode as _};
 use hansa_consistency::configuration::{Moves, Placement};
-use hansa_consistency::key::{ClusterId, KeyspaceId, Row, RowParts, ShardId};
+use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::layout;
-use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, SCAN_ROWS_MAX};
+use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::port::{Damaged, Family};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::record::Record;
@@ -37,7 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::access::{Asker, Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::limits::{BACKUP_PAGE_WITHIN, PAGE_BYTES_MAX};
+use crate::limits::BACKUP_PAGE_WITHIN;
 use crate::service::Edge;
 use crate::store::{StoreError, View};
 use crate::wire::{self, Target};
@@ -45,104 +43,30 @@ use crate::wire::{self, Target};
 /// The pages of a shard on their way to a client.
 pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
 
-/// Rows that are put into a page.
-struct BackupPageBuilder {
-    out: Encoder,
-    rows: usize,
-}
-
-impl BackupPageBuilder {
-    fn of(cluster: ClusterId) -> BackupPageBuilder {
-        let mut out = Encoder::record();
-        out.number(cluster.0);
-        BackupPageBuilder { out, rows: 0 }
-    }
-
-    fn is_full(&self) -> bool {
-        self.rows >= SCAN_ROWS_MAX || self.out.len() >= PAGE_BYTES_MAX
-    }
-
-    /// Adds a row as stored, unless it is internal.
-    fn add(&mut self, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
-        let damaged = |what: String| {
-            let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
-            StoreError::Damaged(Damaged { family, key, what })
-        };
-        let record = Record::from_record(record).map_err(|error| damaged(error.to_string()))?;
-        let row = Row::from_bytes(Bytes::copy_from_slice(key));
-        if row.as_ref().is_some_and(Row::is_internal) {
-            return Ok(());
-        }
-        let parts = row.as_ref().and_then(Row::parts);
-        let parts =
-            parts.ok_or_else(|| damaged("the storage key is not a valid row key".to_owned()))?;
-        self.put(&parts, &record.state);
-        Ok(())
-    }
-
-    fn put(&mut self, row: &RowParts, state: &State) {
-        self.out.bytes(&row.partition);
-        self.out.bytes(&row.sort);
-        self.out.option(row.element.as_ref());
-        self.out.put(state);
-        self.rows += 1;
-    }
-
-    fn finish(self, staleness: Option<Duration>, last: bool) -> v1::ShardPage {
-        let page = self.out.finish();
-        v1::ShardPage {
-            check: xxh3_64(&page),
-            page,
-            rows: self.rows as u32,
-            last,
-            staleness_ms: staleness.map(|age| age.as_nanos().div_ceil(1_000_000) as u64),
-            undecided: None,
-        }
-    }
-}
-
-fn next_row(input: &mut Decoder) -> Result<(RowParts, State), DecodeError> {
-    let name = RowParts {
-        partition: input.bytes("key")?,
-        sort: input.bytes("sort key")?,
-        element: input.option()?,
+/// Adds a stored row to a page, unless the row is internal.
+fn add_stored(page: &mut PageBuilder, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
+    let damaged = |what: String| {
+        let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
+        StoreError::Damaged(Damaged { family, key, what })
     };
-    Ok((name, input.get()?))
+    let record = Record::from_record(record).map_err(|error| damaged(error.to_string()))?;
+    let row = Row::from_bytes(Bytes::copy_from_slice(key));
+    if row.as_ref().is_some_and(Row::is_internal) {
+        return Ok(());
+    }
+    let parts = row.as_ref().and_then(Row::parts);
+    let parts =
+        parts.ok_or_else(|| damaged("the storage key is not a valid row key".to_owned()))?;
+    page.put(&parts, &record.state);
+    Ok(())
 }
 
-/// Pages that hold each row of these, which replicas of one shard gave, once and in its newest state.
-///
-/// # Errors
-/// When one is no page.
-pub fn joined(pages: &[v1::ShardPage]) -> Result<Vec<v1::ShardPage>, DecodeError> {
-    let (mut cluster, mut rows) = (ClusterId(0), BTreeMap::new());
-    for page in pages {
-        let mut input = Decoder::record(&page.page)?;
-        cluster = ClusterId(input.number("cluster")?);
-        while !input.is_empty() {
-            let (name, state) = next_row(&mut input)?;
-            let known = rows.entry((name.partition, name.sort, name.element));
-            known.or_insert_with(|| state.clone()).merge(&state);
-        }
+fn finish_page(page: PageBuilder, staleness: Option<Duration>, last: bool) -> v1::ShardPage {
+    v1::ShardPage {
+        last,
+        staleness_ms: staleness.map(|age| age.as_nanos().div_ceil(1_000_000) as u64),
+        ..page.finish()
     }
-    let (mut full, mut page) = (Vec::new(), BackupPageBuilder::of(cluster));
-    for ((partition, sort, element), state) in rows {
-        if page.is_full() {
-            full.push(
-                std::mem::replace(&mut page, BackupPageBuilder::of(cluster)).finish(None, false),
-            );
-        }
-        page.put(
-            &RowParts {
-                partition,
-                sort,
-                element,
-            },
-            &state,
-        );
-    }
-    full.push(page.finish(None, true));
-    Ok(full)
 }
 
 /// The rows of a page for a keyspace, and the cluster that they are of.
@@ -152,11 +76,9 @@ fn rows_of(
     page: &Bytes,
 ) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
     let unreadable = |error: DecodeError| Failure::invalid("page", error.to_string());
-    let mut input = Decoder::record(page).map_err(unreadable)?;
-    let cluster = ClusterId(input.number("cluster").map_err(unreadable)?);
+    let (cluster, decoded) = hansa_backup::page::rows(page).map_err(unreadable)?;
     let mut rows = Vec::new();
-    while !input.is_empty() {
-        let (name, state) = next_row(&mut input).map_err(unreadable)?;
+    for (name, state) in decoded {
         let row = target.any_row(&name.partition, &name.sort, name.element.as_deref())?;
         if !policy.holds(&row).is_some_and(|it| state.fits(it)) {
             let message = "the page contains rows whose type differs from the keyspace's type; \
@@ -164,13 +86,6 @@ fn rows_of(
             return Err(Failure::wrong_type("page", message));
         }
         rows.push((row, state));
-        if rows.len() > SCAN_ROWS_MAX {
-            let message = format!(
-                "the page contains more than {SCAN_ROWS_MAX} rows, so a node did not produce it; \
-                 send each page exactly as it was read"
-            );
-            return Err(Failure::invalid("page", message));
-        }
     }
     Ok((cluster, rows))
 }
@@ -222,7 +137,7 @@ impl Edge {
     }
 
     /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.
-    fn may_back_up(
+    pub(in crate::service) fn may_back_up(
         &self,
         asker: &Asker,
         did: &'static str,
@@ -413,17 +328,17 @@ fn read_pages(
     staleness: Option<Duration>,
     each: &mut dyn FnMut(v1::ShardPage) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
-    let (mut page, mut staleness) = (BackupPageBuilder::of(cluster), staleness);
+    let (mut page, mut staleness) = (PageBuilder::new(cluster), staleness);
     let (mut taken, mut added) = (ControlFlow::Continue(()), Ok(()));
     let end = shard.end();
     let to = end.as_ref().map(|end| &end[..]);
     view.scan(Family::Data, &shard.prefix(), to, &mut |key, record| {
         if page.is_full() {
-            let full = std::mem::replace(&mut page, BackupPageBuilder::of(cluster));
-            taken = each(full.finish(staleness.take(), false));
+            let full = std::mem::replace(&mut page, PageBuilder::new(cluster));
+            taken = each(finish_page(full, staleness.take(), false));
             taken?;
         }
-        added = page.add(key, &record);
+        added = add_stored(&mut page, key, &record);
         match added {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
@@ -431,7 +346,7 @@ fn read_pages(
     })?;
     added?;
     if taken.is_continue() {
-        let _ = each(page.finish(staleness, true));
+        let _ = each(finish_page(page, staleness, true));
     }
     Ok(())
 }
@@ -481,7 +396,7 @@ fn undecided(
         return Ok(None);
     }
     let slot = |error: DecodeError| damaged(Family::Slot, error.to_string());
-    let Accepted { ballot, value } = Accepted::from_record(record).map_err(slot)?;
+    let Accepted { ballot, value } = Accepted::from_slot_record(record).map_err(slot)?;
     let shown = view.get(Family::Data, row.as_bytes())?;
     let shown = shown.map(|it| Record::from_record(&it)).transpose();
     let shown = shown.map_err(|error| damaged(Family::Data, error.to_string()))?;
@@ -489,7 +404,7 @@ fn undecided(
     let (Some(state), Some(parts), false) = (&value.state, row.parts(), is_shown) else {
         return Ok(None);
     };
-    let mut page = BackupPageBuilder::of(cluster);
+    let mut page = PageBuilder::new(cluster);
     page.put(&parts, state);
     let Ballot { n, origin } = ballot;
     let (node, incarnation) = (
@@ -502,7 +417,7 @@ fn undecided(
             row: row.as_bytes().clone(),
             ballot: ballot.into(),
         }),
-        ..page.finish(None, false)
+        ..page.finish()
     }))
 }
 

@@ -1,9 +1,11 @@
 //! What replicas say to each other costs what they differ by, not what they hold.
 
-use hansa_node::store::Engine;
-use hansa_proto::v1::Level;
+use std::time::{Duration, Instant};
 
-use crate::nodes::support::Cluster;
+use hansa_node::store::Engine;
+use hansa_proto::v1::{self, Level};
+
+use crate::nodes::support::{Client, Cluster, KEYSPACE, PATIENCE};
 
 /// Keys that every region holds.
 const KEYS: usize = 2_000;
@@ -62,4 +64,68 @@ async fn a_region_that_was_away_receives_what_changed_and_not_what_it_holds() {
         "{received} bytes for {CHANGED} changed keys"
     );
     cluster.stop_all().await;
+}
+
+/// Writes one key with an optional request ID, and retries until the write succeeds. Returns the reply's header.
+async fn put_strong(client: &mut Client, request_id: Option<v1::RequestId>) -> v1::ReplyHeader {
+    let request = v1::PutRequest {
+        keyspace: KEYSPACE.to_owned(),
+        key: "hot".into(),
+        value: "value".into(),
+        options: Some(v1::RequestOptions {
+            level: Level::Strong.into(),
+            request_id,
+            ..v1::RequestOptions::default()
+        }),
+        ..v1::PutRequest::default()
+    };
+    let begun = Instant::now();
+    loop {
+        match client.kv.put(request.clone()).await {
+            Ok(reply) => return reply.into_inner().header.unwrap(),
+            Err(status) => assert!(begun.elapsed() < PATIENCE, "{status:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The bytes that a node sends for one strong put, in a cluster with this stored format. The key has 7 kB of request IDs.
+async fn bytes_of_a_strong_put(format: u8) -> u64 {
+    let mut cluster = Cluster::start_with(2, Engine::Memory, |settings| {
+        settings[0].metrics_listen = Some("127.0.0.1:0".parse().unwrap());
+        settings[1].format_max = Some(format);
+    });
+    let mut client = cluster.client(0).await;
+    // Both nodes vote, so they have exchanged handshakes and agreed on a format when this write succeeds.
+    let issued_hlc = put_strong(&mut client, None).await.server_hlc;
+    let id = |session| {
+        Some(v1::RequestId {
+            session,
+            seq: 1,
+            issued_hlc,
+            ..v1::RequestId::default()
+        })
+    };
+    let first = put_strong(&mut client, id(1)).await;
+    for session in 2..120 {
+        put_strong(&mut client, id(session)).await;
+    }
+    // Background messages can add to any single measurement.
+    let mut least = u64::MAX;
+    for session in 120..125 {
+        let sent = || cluster.counter(0, "hansa_peer_bytes_total", "direction=\"sent\"");
+        let before = sent().await;
+        put_strong(&mut client, id(session)).await;
+        least = least.min(sent().await - before);
+    }
+    let retry = put_strong(&mut cluster.client(1).await, id(1)).await;
+    assert_eq!(retry.fence, first.fence);
+    cluster.stop_all().await;
+    least
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_ids_are_sent_as_differences_from_format_3_on() {
+    let (whole, difference) = tokio::join!(bytes_of_a_strong_put(2), bytes_of_a_strong_put(3));
+    assert!(whole > 5000 && difference < 2500, "{whole}, {difference}");
 }

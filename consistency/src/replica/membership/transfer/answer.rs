@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::Encode;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::TRANSFER_PAGE_BYTES;
@@ -10,6 +9,7 @@ use crate::message::{Fetch, Need, Page, Prefix, Rejoin, Remains, Run, Votes};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
+use crate::register::paged::Paging;
 use crate::replica::Replica;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::{read_page, read_run};
@@ -69,16 +69,32 @@ impl Replica {
             Votes::None => (Vec::new(), false),
             _ => read_page(turn, Family::Slot, shard, &fetch.after, room, false)?,
         };
-        for (key, record) in &slots {
-            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
-                let Accepted { ballot, value } =
-                    Accepted::from_record(record).map_err(|e| damaged(Family::Slot, &e))?;
-                let vote = self.voted(turn, row, ballot, value, fetch.votes);
-                page.votes.push(vote);
+        let needs_request_ids =
+            fetch.votes != Votes::Ballots && !self.rules.broken(Mutant::PagedRequestIdsNotCopied);
+        let (mut next, mut id_bytes) = (slots.last().filter(|_| more), 0);
+        for slot @ (key, record) in &slots {
+            let Some((row, layout::ACCEPTED)) = layout::slot_row(key) else {
+                continue;
+            };
+            let Accepted { ballot, value } = match needs_request_ids {
+                true => self.decode_accepted(turn, &row, record)?,
+                false => {
+                    Accepted::from_slot_record(record).map_err(|e| damaged(Family::Slot, &e))?
+                }
+            };
+            if Paging::of_record(record).is_some() {
+                id_bytes += value.request_ids().estimated_bytes();
+            }
+            let vote = self.voted(turn, row, ballot, value, fetch.votes);
+            page.votes.push(vote);
+            // A value's request IDs can be stored after the records that were read, so they need a limit of their own.
+            if id_bytes > room {
+                next = Some(slot);
+                break;
             }
         }
-        if more && !self.rules.broken(Mutant::OnlyFirstVotePageSent) {
-            page.next = slots.last().map(|(key, _)| key.clone());
+        if next.is_some() && !self.rules.broken(Mutant::OnlyFirstVotePageSent) {
+            page.next = next.map(|(key, _)| key.clone());
             return Ok(());
         }
         (page.watermark, page.retired) = (self.watermark_of(shard), self.retired_in(shard));

@@ -1,0 +1,199 @@
+//! Reads, writes and deletes accepted values together with the pages of their request IDs ([`crate::register::paged`]).
+//!
+//! The tables of recently used rows stay in memory, so a write to a hot row reads only the head. A cached table is used only if it has
+//! the digest that the head names. The cache therefore needs no invalidation when slots are deleted.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use crate::codec::DecodeError;
+use crate::key::Row;
+use crate::layout;
+use crate::limits::REQUEST_ID_CACHE_BYTES;
+use crate::mutants::Mutant;
+use crate::port::{Damaged, Family, Prefetcher, Reader};
+use crate::register::StrongValue;
+use crate::register::acceptor::Accepted;
+use crate::register::paged::{Paging, page_key};
+use crate::register::strong_value::request_ids::{RequestIds, TableCache};
+use crate::version::Ballot;
+
+use crate::replica::Replica;
+use crate::replica::step::{Turn, damaged};
+
+/// The decoded tables of recently used rows. The mutex lets a read fill the cache through `&self`, and is never contended.
+#[derive(Debug, Default)]
+pub(crate) struct StoredTables(Mutex<TableCache>);
+
+impl StoredTables {
+    fn lock(&self) -> MutexGuard<'_, TableCache> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get(&self, row: &Row, paging: Paging) -> Option<RequestIds> {
+        let table = self.lock().get(row).cloned();
+        table.filter(|it| it.digest() == paging.digest)
+    }
+
+    fn insert(&self, row: &Row, table: RequestIds) {
+        let mut cache = self.lock();
+        if cache.young_bytes() >= REQUEST_ID_CACHE_BYTES {
+            cache.start_generation();
+        }
+        cache.insert(row, table);
+    }
+}
+
+impl Replica {
+    /// The accepted value of a row, with all of its request IDs.
+    pub(crate) fn load_accepted(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+    ) -> Result<Option<Accepted>, Damaged> {
+        let record = turn.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))?;
+        let accepted = record.map(|it| self.decode_accepted(turn, row, &it));
+        accepted.transpose()
+    }
+
+    /// Like [`Replica::load_accepted`], for a record that the caller has already read.
+    pub(crate) fn decode_accepted(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        record: &Bytes,
+    ) -> Result<Accepted, Damaged> {
+        let mut accepted = Accepted::from_slot_record(record).map_err(|e| damaged_slot(row, &e))?;
+        if let Some(paging) = Paging::of_record(record) {
+            let table = self.load_request_ids(turn, row, paging)?;
+            Arc::make_mut(&mut accepted.value).replace_request_ids(table);
+        }
+        Ok(accepted)
+    }
+
+    fn load_request_ids(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        paging: Paging,
+    ) -> Result<RequestIds, Damaged> {
+        if let Some(table) = self.strong.tables.get(row, paging) {
+            return Ok(table);
+        }
+        let table = read_pages(row, paging, |key| turn.get(Family::Slot, key))?;
+        self.strong.tables.insert(row, table.clone());
+        Ok(table)
+    }
+
+    /// Stores an accepted value. Of the pages, it writes only those that have changed.
+    pub(crate) fn write_accepted(
+        &self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        ballot: Ballot,
+        value: &Arc<StrongValue>,
+    ) {
+        let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
+        let before = stored_paging(turn, &key);
+        let may_page =
+            self.writes_format_3() || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
+        let paging = Paging::of_table(table, self.batches.request_ids_per_page);
+        let Some(paging) = paging.filter(|_| may_page) else {
+            delete_pages(turn, row, before, 0);
+            let value = value.clone();
+            turn.store(Family::Slot, key, &Accepted { ballot, value });
+            return;
+        };
+        delete_pages(turn, row, before, paging.pages);
+        // If the stored pages are unreadable or have another layout, all pages are replaced.
+        let same_layout = before.filter(|it| it.pages == paging.pages);
+        let stored = same_layout.and_then(|it| self.load_request_ids(turn, row, it).ok());
+        let mut changed = match &stored {
+            Some(stored) => paging.changed_pages(table, stored),
+            None => (0..paging.pages).collect(),
+        };
+        if self.rules.broken(Mutant::RequestIdPageNotRewritten) && stored.is_some() {
+            changed.pop_first();
+        }
+        for (page, record) in paging.encode_pages(table, &changed) {
+            turn.put(Family::Slot, page_key(row, page), record);
+        }
+        turn.put(Family::Slot, key, paging.head(ballot, value));
+        self.strong.tables.insert(row, table.clone());
+    }
+
+    /// Deletes the pages of a row's accepted value. The caller deletes the head afterwards.
+    pub(crate) fn delete_request_ids(&self, turn: &mut Turn<'_>, row: &Row) {
+        let paging = stored_paging(turn, &layout::slot(row, layout::ACCEPTED));
+        delete_pages(turn, row, paging, 0);
+    }
+
+    /// Requests the pages that belong to a stored accepted value, unless their table is cached.
+    pub(crate) fn prefetch_request_ids(
+        &self,
+        row: &Row,
+        record: &Bytes,
+        reads: &mut dyn Prefetcher,
+    ) {
+        let paging = Paging::of_record(record);
+        let missing = paging.filter(|it| self.strong.tables.get(row, *it).is_none());
+        for page in 0..missing.map_or(0, |it| it.pages) {
+            reads.get(Family::Slot, &page_key(row, page));
+        }
+    }
+
+    /// Describes each accepted value whose request IDs a restart could not load.
+    pub(crate) fn audit_request_ids(&self, reader: &dyn Reader) -> Result<Vec<String>, Damaged> {
+        let mut heads = Vec::new();
+        reader.scan(Family::Slot, &[], None, &mut |key, record| {
+            if let Some(paging) = Paging::of_record(&record)
+                && let Some((row, layout::ACCEPTED)) = layout::slot_row(key)
+            {
+                heads.push((row, paging));
+            }
+            ControlFlow::Continue(())
+        })?;
+        let fault = |(row, paging): (Row, Paging)| {
+            let damage = read_pages(&row, paging, |key| reader.get(Family::Slot, key)).err()?;
+            Some(format!(
+                "a restart could not load the request IDs of {row:?}: {damage}"
+            ))
+        };
+        Ok(heads.into_iter().filter_map(fault).collect())
+    }
+}
+
+/// The paging of the accepted value under `key`. Callers have loaded the slot in the same step, so they have reported any damage.
+fn stored_paging(turn: &Turn<'_>, key: &Bytes) -> Option<Paging> {
+    Paging::of_record(&turn.get(Family::Slot, key).ok()??)
+}
+
+/// Deletes the stored pages except for the first `kept`.
+fn delete_pages(turn: &mut Turn<'_>, row: &Row, stored: Option<Paging>, kept: u8) {
+    for page in kept..stored.map_or(0, |it| it.pages) {
+        turn.delete(Family::Slot, page_key(row, page));
+    }
+}
+
+fn read_pages(
+    row: &Row,
+    paging: Paging,
+    get: impl Fn(&Bytes) -> Result<Option<Bytes>, Damaged>,
+) -> Result<RequestIds, Damaged> {
+    let mut records = Vec::new();
+    for page in 0..paging.pages {
+        // The digest reveals a missing page.
+        records.extend(get(&page_key(row, page))?);
+    }
+    let table = paging.decode_pages(&records);
+    table.map_err(|error| damaged_slot(row, &error))
+}
+
+fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
+    Damaged {
+        key: layout::slot(row, layout::ACCEPTED),
+        ..damaged(Family::Slot, error)
+    }
+}

@@ -1,0 +1,274 @@
+//! A strong write costs the same number of bytes however many request IDs its row remembers, and a retry finds its ID wherever the
+//! row's votes have been stored or copied.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+use hansa_consistency::layout;
+use hansa_consistency::limits::DEDUP_SESSIONS_MAX;
+use hansa_consistency::message::{DetachedRequestIds, Message, RequestIdDecoder, RequestIdEncoder};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::port::{Family, Reader as _, Write};
+use hansa_consistency::record::RequestId;
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::request::{Answer, Applied, Command, Level, Reason, Refusal, Request};
+
+use crate::support::Play;
+use crate::support::post::Mail;
+
+const A: NodeId = NodeId(0);
+const B: NodeId = NodeId(1);
+const C: NodeId = NodeId(2);
+
+fn row() -> Row {
+    Row::new(KeyspaceId(0), 1, b"k", b"", None).unwrap()
+}
+
+fn cluster(rules: Rules, options: &str) -> Play {
+    let mut play = Play::new(rules);
+    play.run(&format!("cluster keyspaces=1 {options}"));
+    play
+}
+
+/// Starts the only put of a session. Calling it again retries that put.
+fn start_put(play: &mut Play, node: NodeId, session: u64) -> OpId {
+    let deadline = play.cluster.now + Duration::from_secs(30);
+    let put = Command::Put(row(), Bytes::from_static(b"value"));
+    let mut request = Request::new(put, Level::Strong, deadline);
+    request.request_id = Some(RequestId {
+        session,
+        seq: 1,
+        issued: Hlc(session),
+    });
+    play.cluster.ask(node, request)
+}
+
+fn outcome(play: &mut Play, id: OpId) -> Result<Answer, Refusal> {
+    let cluster = &mut play.cluster;
+    cluster.run_until_answered(id, cluster.now + Duration::from_secs(31));
+    cluster.outcomes.remove(&id).unwrap().1.map(|it| it.answer)
+}
+
+fn put(play: &mut Play, node: NodeId, session: u64) -> Result<Answer, Refusal> {
+    let id = start_put(play, node, session);
+    outcome(play, id)
+}
+
+/// Runs the puts of these sessions, many at a time. Each answer has its own etag.
+fn put_all(play: &mut Play, node: NodeId, sessions: Range<u64>) -> Vec<Option<Answer>> {
+    let mut answers = Vec::new();
+    for chunk in sessions.collect::<Vec<u64>>().chunks(64) {
+        let ids: Vec<OpId> = chunk.iter().map(|it| start_put(play, node, *it)).collect();
+        answers.extend(ids.into_iter().map(|id| outcome(play, id).ok()));
+    }
+    answers
+}
+
+/// The records in the column family of slots.
+fn slots(play: &Play, node: NodeId) -> Vec<Bytes> {
+    let (disk, mut records) = (&play.cluster.machines[&node].disk, Vec::new());
+    let mut visit = |_: &[u8], record| {
+        records.push(record);
+        ControlFlow::Continue(())
+    };
+    disk.scan(Family::Slot, &[], None, &mut visit).unwrap();
+    records
+}
+
+/// Both ends of every link.
+#[derive(Default)]
+struct Links(BTreeMap<(NodeId, NodeId), (RequestIdEncoder, RequestIdDecoder)>);
+
+impl Links {
+    /// Passes messages through their links, and returns the bytes of their strong values.
+    fn carry(&mut self, mails: Vec<Mail>) -> usize {
+        let mut bytes = 0;
+        for Mail { to, envelope } in mails {
+            let link = self.0.entry((envelope.from, to));
+            let (encoder, decoder) =
+                link.or_insert_with(|| (RequestIdEncoder::new(8), RequestIdDecoder::default()));
+            let mut message = envelope.message.clone();
+            let ids = DetachedRequestIds::take(&mut message);
+            bytes += value_bytes(&message);
+            if let Some(ids) = ids {
+                let difference = encoder.encode(ids);
+                bytes += difference.len();
+                decoder.restore(&mut message, &difference).unwrap();
+            }
+            assert!(message == envelope.message, "{}", message.name());
+        }
+        bytes
+    }
+}
+
+fn value_bytes(message: &Message) -> usize {
+    let value = match message {
+        Message::Promised { promise, .. } => promise.value.as_ref(),
+        Message::Accept { value, .. } => Some(value),
+        Message::Delegate(it) => it.promises.joined.value.as_ref(),
+        Message::Delegated(it) => Some(&it.executed.value),
+        Message::Combined { combined, .. } => Some(&combined.executed.value),
+        Message::ReadAnswer { answer, .. } => answer.value.as_ref(),
+        Message::Relayed(envelope) => return value_bytes(&envelope.message),
+        _ => None,
+    };
+    value.map_or(0, |it| it.to_record().len())
+}
+
+/// The bytes that all nodes together send and store for one put, on average. Three regions take turns to write.
+fn cost_of_a_put(options: &str, writers: [NodeId; 3], remembered: u64) -> (usize, usize) {
+    const PUTS: u64 = 12;
+    let (mut play, mut links) = (cluster(Rules::default(), options), Links::default());
+    put_all(&mut play, A, 1..remembered + 1);
+    let stored = |play: &Play| -> usize {
+        let machines = play.cluster.machines.values();
+        machines.map(|it| it.disk.written_bytes).sum()
+    };
+    let mut cost = (0, 0);
+    // The first pass gives each link and each acceptor the whole table.
+    for first in [remembered + 1, remembered + 1 + PUTS] {
+        play.cluster.post.recorded = Some(Vec::new());
+        let before = stored(&play);
+        for (session, node) in (first..first + PUTS).zip(writers.into_iter().cycle()) {
+            put(&mut play, node, session).unwrap();
+        }
+        let sent = links.carry(play.cluster.post.recorded.take().unwrap());
+        cost = (sent, stored(&play) - before);
+    }
+    (cost.0 / PUTS as usize, cost.1 / PUTS as usize)
+}
+
+#[test]
+fn the_bytes_of_a_strong_put_do_not_grow_with_the_request_ids_of_its_row() {
+    for (options, writers) in [
+        ("regions=3", [A, B, C]),
+        ("regions=5", [A, B, C]),
+        ("regions=3 nodes=3", [A, NodeId(3), NodeId(6)]),
+    ] {
+        let few = cost_of_a_put(options, writers, 32);
+        let full = cost_of_a_put(options, writers, DEDUP_SESSIONS_MAX as u64);
+        println!("{options}: sent and stored {few:?} with few IDs, {full:?} with a full table");
+        // The table is more than 16 times as large. A full table also evicts an entry, which changes a second page.
+        assert!(full.0 < few.0 * 3 / 2, "{options}: {few:?}, {full:?}");
+        assert!(full.1 < few.1 * 5 / 2, "{options}: {few:?}, {full:?}");
+    }
+}
+
+fn restart(play: &mut Play, node: &str, loses_disk: bool) {
+    play.run(&format!("crash {node}"));
+    if loses_disk {
+        play.run(&format!("destroy {node}"));
+    }
+    play.run(&format!("start {node}"));
+    play.run("tick 15s");
+}
+
+/// Whether retries get their first answers after every node has restarted.
+fn retries_are_recognized_after_restarts(rules: Rules, options: &str, loses_disks: bool) -> bool {
+    let mut play = cluster(rules, options);
+    let mut first = put_all(&mut play, A, 1..41);
+    first.extend(put_all(&mut play, C, 41..43));
+    assert!(first.iter().all(Option::is_some));
+    play.run("tick 2s");
+    for node in ["a", "b", "c"] {
+        restart(&mut play, node, loses_disks);
+    }
+    put_all(&mut play, C, 1..43) == first
+}
+
+#[test]
+fn request_ids_survive_restarts_and_the_loss_of_every_disk_in_turn() {
+    for (options, loses_disks) in [("", false), ("page=200", true), ("page=100000", true)] {
+        let rules = Rules::default();
+        let are_recognized = retries_are_recognized_after_restarts(rules, options, loses_disks);
+        assert!(are_recognized, "{options}");
+    }
+}
+
+/// Whether a node that knows only format 2 could read the accepted value of a row with many request IDs.
+fn is_stored_in_format_2(play: &Play) -> bool {
+    let key = layout::slot(&row(), layout::ACCEPTED);
+    let record = play.cluster.machines[&A].disk.get(Family::Slot, &key);
+    Accepted::from_record(&record.unwrap().unwrap()).is_ok() && slots(play, A).len() == 2
+}
+
+#[test]
+fn request_ids_are_paged_only_after_the_upgrade_to_format_3() {
+    let mut play = cluster(Rules::default(), "format=2");
+    let first = put_all(&mut play, A, 1..21);
+    assert!(is_stored_in_format_2(&play));
+    play.run("upgrade");
+    put(&mut play, A, 21).unwrap();
+    assert!(!is_stored_in_format_2(&play));
+    restart(&mut play, "a", false);
+    assert_eq!(put_all(&mut play, A, 1..21), first);
+}
+
+#[test]
+fn tombstone_collection_deletes_the_pages_of_request_ids() {
+    let mut play = cluster(Rules::default(), "deleted=1s");
+    put_all(&mut play, A, 1..21);
+    play.run("a delete registers/k level=strong");
+    play.run("tick 30s");
+    for node in [A, B, C] {
+        assert_eq!(slots(&play, node).len(), 0, "{node:?}");
+    }
+    let retry = put(&mut play, A, 20).unwrap_err();
+    assert_eq!(retry.reason, Reason::UnknownOutcome);
+}
+
+#[test]
+fn a_register_without_strong_versions_rejects_writes_and_leaves_other_keys_writable() {
+    let mut play = cluster(Rules::default(), "deleted=1s");
+    put(&mut play, A, 1).unwrap();
+    play.run("tick 2s");
+    let key = layout::slot(&row(), layout::ACCEPTED);
+    for machine in play.cluster.machines.values_mut() {
+        let Some(record) = machine.disk.get(Family::Slot, &key).unwrap() else {
+            continue;
+        };
+        let mut accepted = Accepted::from_record(&record).unwrap();
+        Arc::make_mut(&mut accepted.value).strong_version = u32::MAX - 1;
+        machine.disk.write(vec![Write {
+            family: Family::Slot,
+            key: key.clone(),
+            value: Some(accepted.to_record()),
+        }]);
+        machine.disk.sync();
+    }
+    let last = put(&mut play, A, 2).unwrap();
+    let rejected = put(&mut play, B, 3).unwrap_err();
+    assert_eq!(rejected.reason, Reason::Overflow);
+    assert_eq!(rejected.applied, Applied::No);
+    assert!(rejected.message.contains("strong writes"), "{rejected:?}");
+    assert_eq!(put(&mut play, C, 2).unwrap(), last);
+
+    play.run("a delete registers/k");
+    play.run("tick 30s");
+    let shown = play.run("a put registers/other value level=strong");
+    assert!(shown.starts_with("written"), "{shown}");
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn broken_pages_of_request_ids_are_noticed() {
+    use hansa_consistency::mutants::Mutant;
+    for (mutant, loses_disks) in [
+        (Mutant::RequestIdPageNotRewritten, false),
+        (Mutant::PagedRequestIdsNotCopied, true),
+    ] {
+        let rules = Rules::without(mutant);
+        let are_recognized = retries_are_recognized_after_restarts(rules, "page=200", loses_disks);
+        assert!(!are_recognized, "{mutant:?}");
+    }
+    let early = Rules::without(Mutant::RequestIdsPagedBeforeFormat3);
+    let mut play = cluster(early, "format=2");
+    put_all(&mut play, A, 1..21);
+    assert!(!is_stored_in_format_2(&play));
+}
