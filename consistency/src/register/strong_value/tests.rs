@@ -425,3 +425,41 @@ fn remembering_all_sessions_costs_a_known_number_of_bytes() {
     assert!(register <= 65_536, "{register}");
     assert!(counter <= 53_248, "{counter}");
 }
+
+#[test]
+fn the_last_strong_version_is_used_once_and_later_writes_are_rejected() {
+    let one = Bytes::from_static(b"one");
+    for (value_type, action) in [
+        (ValueType::Register, Action::Put(one.clone())),
+        (ValueType::Multi, Action::Put(one)),
+        (ValueType::Set, Action::AddElement),
+    ] {
+        let mut value = StrongValue {
+            strong_version: u32::MAX - 1,
+            ..StrongValue::default()
+        };
+        let group = [operation(action, None)];
+        let last = apply(&mut value, &group, place(1, value_type));
+        assert!(matches!(last[..], [Outcome::Done { .. }]), "{value_type:?}");
+        let state = value.state.clone();
+        let rejected = apply(&mut value, &group, place(2, value_type));
+        assert_eq!(rejected, [Outcome::Overflow], "{value_type:?}");
+        assert_eq!(value.state, state);
+        assert!(value.is_out_of_versions());
+    }
+}
+
+#[test]
+fn a_counter_accepts_increments_after_the_last_strong_version() {
+    let mut value = StrongValue {
+        strong_version: u32::MAX - 1,
+        ..StrongValue::default()
+    };
+    for n in 1..=3 {
+        increment(&mut value, n, None);
+    }
+    assert_eq!((total(&value), value.strong_version), (3, u32::MAX));
+    assert!(!value.is_out_of_versions());
+    let watermark = value.watermark(Ballot::ZERO);
+    assert_eq!(watermark.strong_version, COLLECTED_VERSION_MAX);
+}

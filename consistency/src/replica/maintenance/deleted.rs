@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::{COLLECT_ROW_BYTES, COLLECT_TRIES_MAX, COLLECT_TURN_MS};
+use crate::limits::{COLLECT_ROW_BYTES, COLLECT_TRIES_MAX, COLLECT_TURN_MS, COLLECTED_VERSION_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -158,7 +158,9 @@ impl Replica {
         let before = turn.now.oldest_kept(self.retention.deleted);
         let mut first: Option<Hlc> = None;
         let looked = look_at_rows(turn, shard, &after, room, &mut |row, record| {
-            if let Some(since) = record.ends() {
+            if let Some(since) = record.ends()
+                && record.state.strong_version() <= COLLECTED_VERSION_MAX
+            {
                 first = Some(first.map_or(since, |first| first.min(since)));
                 if since < before {
                     rows.push((row, record));
