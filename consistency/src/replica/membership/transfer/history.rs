@@ -79,7 +79,9 @@ impl Replica {
 
     /// The shards for which the current stage needs nothing more except history.
     pub(crate) fn shards_awaiting_history(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let shards = self.shards.keys().copied();
+        // The node's status calls this, so a shard that is not moving must be cheap to skip.
+        let shards = self.shards.iter();
+        let shards = shards.filter_map(|(id, held)| held.placement.stage().map(|_| *id));
         let fetches = &self.membership.transfers.fetches;
         shards.filter(move |it| self.lacks_history(*it) && !fetches.lacks(*it))
     }
