@@ -4,18 +4,20 @@
 //! [`Effect::Persist`] must be durable before any later [`Effect::Send`] or [`Effect::Reply`] of the same or a later
 //! step leaves the node. A write that is not durable yet is *pending*.
 //!
-//! There are two exceptions. Both are optional, so a driver that holds back every message and reply is also correct.
+//! There are three exceptions. All are optional, so a driver that holds back every message and reply is also correct.
 //!
 //! - A reply may leave early if [`Effect::Reply::waits`] is false and its step read no pending row.
 //! - A message may overtake the writes of *earlier* steps if its own step wrote nothing and read no pending row, and
 //!   the message does not depend on those writes. A query can qualify. An acknowledgement, a log entry, the outcome of
 //!   a write or a vote cannot. A ballot depends on the stored upper bound of the clock ([`crate::layout::CLOCK`]).
+//! - A message of the strong register may overtake all pending writes, including those of its own step, if
+//!   [`Envelope::may_leave_early`] allows it.
 
 use std::time::Duration;
 
 use crate::eviction::Eviction;
 use crate::key::{NodeId, OpId, ShardId};
-use crate::message::Envelope;
+use crate::message::{Envelope, Message};
 use crate::port::Write;
 use crate::request::{Refusal, Reply};
 use crate::version::{Origin, Seq};
@@ -47,7 +49,7 @@ pub enum Effect {
         id: OpId,
         /// The outcome.
         result: Result<Reply, Refusal>,
-        /// Whether it must wait for the writes before it. An eventual or session read need not,
+        /// Whether it must wait for the writes before it. A read that needs no log entry and no vote of its own step need not,
         /// unless it used a row that is still pending.
         waits: bool,
     },
@@ -70,6 +72,31 @@ pub enum Effect {
     Wake(Duration),
     /// Something rare happened: count it under this name. Never carries keys or values.
     Note(Note),
+}
+
+impl Envelope {
+    /// Whether this message may leave now, regardless of pending writes. `synced` is the store sequence up to which the sender has
+    /// synced both its store and its sequence file.
+    pub fn may_leave_early(&self, synced: u64) -> bool {
+        self.message.states_its_dependency() && self.store_sequence <= synced
+    }
+}
+
+impl Message {
+    /// Whether the store sequence in this message's envelope is that of the newest write on which the message depends.
+    pub(crate) fn states_its_dependency(&self) -> bool {
+        matches!(
+            self,
+            Message::Prepare { .. }
+                | Message::Promised { .. }
+                | Message::Accept { .. }
+                | Message::Accepted { .. }
+                | Message::Delegate(_)
+                | Message::Delegated(_)
+                | Message::Read { .. }
+                | Message::ReadAnswer { .. }
+        )
+    }
 }
 
 /// Rare paths, counted by metrics and by the harness's "was this path hit" probes.

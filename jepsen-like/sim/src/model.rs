@@ -12,6 +12,10 @@
 //! other nodes with the same request ID, and acceptors lose their data and are readmitted in a new epoch. Finally the
 //! faults stop and one client reads again.
 //!
+//! The model stores every promise before it replies. The product can send a promise earlier, and replaces a lost record with a higher
+//! promise at startup. To the protocol, that is a stored promise followed by the prepare request of a proposer that crashed, which
+//! the schedules already contain. The simulator checks the replacement (`sim/early_messages.rs`).
+//!
 //! # Invariants
 //!
 //! - S1: a ballot carries only one value.

@@ -31,6 +31,7 @@
 //! Checks in addition to the history checkers:
 //!
 //! - [`invariants`]: protocol invariants that clients cannot observe.
+//! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
@@ -50,6 +51,7 @@
 
 pub mod client;
 pub mod disk;
+mod early_messages;
 pub mod faults;
 mod fences;
 pub mod focus;

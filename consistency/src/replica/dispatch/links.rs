@@ -32,6 +32,7 @@ impl Replica {
         }
         if envelope.start > peer.start {
             peer.begin_start(envelope.start);
+            self.strong.forget_reserved_ballots();
             if !self.rules.broken(Mutant::AcceptanceOutlivesStart) {
                 self.membership.hear_start(envelope.from);
             }

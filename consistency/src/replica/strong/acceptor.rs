@@ -3,8 +3,9 @@
 //! `on_vote_message` receives every message of the strong register. It handles requests to this acceptor, and passes
 //! responses to the coordinator if their epoch and round are current.
 //!
-//! The step that gives a promise or an acceptance also writes it. The response is an effect that follows the write, so
-//! it leaves only when the vote is durable. A node that may have lost earlier votes does not vote.
+//! The step that gives a promise or an acceptance also writes it. An acceptance leaves only when its record is durable.
+//! A promise can leave earlier, because the restart promise replaces a lost record (`dependencies.rs`). A node that may have lost earlier
+//! votes does not vote.
 //!
 //! An acceptor rejects a request from an older shard epoch, and returns its own epoch. A node that learns of a newer
 //! epoch stores it, drops the shard's reserved ballots, and restarts the shard's strong operations.
@@ -22,7 +23,6 @@ use crate::message::{Delegated, Message, Vote};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
-use crate::register::acceptor::Accepted;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
 use crate::version::{Ballot, ShardEpoch};
@@ -196,8 +196,34 @@ impl Replica {
         self.refuse_unreachable(turn);
     }
 
-    /// The acceptor's record of a row.
+    /// The acceptor's votes on a row, including the restart promise.
     pub(crate) fn load_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
+        let mut slot = self.load_stored_slot(turn, row)?;
+        slot.promised = slot.promised.max(self.restart_promise());
+        Ok(slot)
+    }
+
+    /// The acceptor's votes on a row, for a shard transfer that offers a value with this ballot.
+    ///
+    /// The restart promise does not apply to a ballot up to the row's chosen ballot, because every later proposal builds on the chosen
+    /// value. Otherwise, a node that has restarted would have to propose every copied row again.
+    pub(crate) fn load_slot_for_copy(
+        &self,
+        turn: &Turn<'_>,
+        row: &Row,
+        ballot: Ballot,
+    ) -> Result<Slot, Damaged> {
+        let mut slot = self.load_stored_slot(turn, row)?;
+        let restart = self.restart_promise();
+        let is_chosen = || matches!(self.record(turn, row), Ok(Some(it)) if it.chosen >= ballot);
+        if slot.accepted < ballot && ballot < restart && !is_chosen() {
+            slot.promised = slot.promised.max(restart);
+        }
+        Ok(slot)
+    }
+
+    /// The acceptor's votes on a row, without the restart promise.
+    fn load_stored_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
         let unwritten = self
             .strong
             .unwritten
@@ -206,8 +232,7 @@ impl Replica {
             .unwrap_or(Ballot::ZERO);
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
-        let accepted: Option<Accepted> =
-            turn.load(Family::Slot, &layout::slot(row, layout::ACCEPTED))?;
+        let accepted = self.load_accepted(turn, row)?;
         // An acceptor takes the very ballot that it promised: the watermark of absent slots itself must not come.
         let absent = promised.is_none() && accepted.is_none();
         let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
@@ -366,12 +391,7 @@ impl Replica {
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
-        let accepted = Accepted {
-            ballot,
-            value: value.clone(),
-        };
-        let key = layout::slot(row, layout::ACCEPTED);
-        turn.store(Family::Slot, key, &accepted);
+        self.write_accepted(turn, row, ballot, value);
         if value.state.is_some() {
             self.strong
                 .unsettled

@@ -152,6 +152,7 @@ impl Replica {
             combiners: Vec::new(),
             refused: false,
             round: 0,
+            round_ends: Duration::ZERO,
             round_trips: 0,
             phase: GroupPhase::Paused,
         });
@@ -309,9 +310,17 @@ impl Replica {
         self.strong.proposals.insert(round, row.clone());
         if let Some(group) = self.group_mut(row) {
             let old = std::mem::replace(&mut group.round, round);
+            let ends = std::mem::replace(&mut group.round_ends, turn.now.monotonic + patience);
             self.strong.proposals.remove(&old);
+            self.cancel_attempt_timer(row, old, ends);
         }
         round
+    }
+
+    /// Removes the timeout of a finished round, which would otherwise wake the node for nothing.
+    fn cancel_attempt_timer(&mut self, row: &Row, round: u64, at: Duration) {
+        self.timers
+            .remove(&(at, Timer::Attempt(row.clone(), round)));
     }
 
     /// Where a vote of a conversation belongs.
@@ -370,10 +379,11 @@ impl Replica {
         let Some(row) = self.strong.proposals.get(&vote.round).cloned() else {
             return;
         };
-        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters().clone()) else {
+        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let Some(group) = self.group_mut(&row) else {
+        let coordinator = self.strong.coordinators.get_mut(&row);
+        let Some(group) = coordinator.and_then(|it| it.group.as_mut()) else {
             return;
         };
         let GroupPhase::Prepare(attempt) = &mut group.phase else {
@@ -382,7 +392,7 @@ impl Replica {
         if attempt.ballot != ballot {
             return;
         }
-        let Some(base) = attempt.promise(from, promise, &voters, rules) else {
+        let Some(base) = attempt.promise(from, promise, voters, rules) else {
             return;
         };
         let opening = ProposalStart {
@@ -410,6 +420,9 @@ impl Replica {
         if !blind && let Err(damage) = self.absorb_own(turn, row, &mut base) {
             self.refuse_damaged(turn, row, damage);
             return;
+        }
+        if base.absorbed {
+            self.strong.dependencies.note_absorbed();
         }
         // Whoever gave up meanwhile was told that nothing was applied.
         self.prune_group(row);
@@ -577,10 +590,11 @@ impl Replica {
         along: bool,
     ) {
         let (rules, here) = (self.rules, self.me.region);
-        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters().clone()) else {
+        let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let Some(group) = self.group_mut(row) else {
+        let coordinator = self.strong.coordinators.get_mut(row);
+        let Some(group) = coordinator.and_then(|it| it.group.as_mut()) else {
             return;
         };
         let GroupPhase::Accept(proposal) = &mut group.phase else {
@@ -599,7 +613,7 @@ impl Replica {
                 proposal.votes.count(*node);
             }
         }
-        if proposal.votes.reached(&voters) {
+        if proposal.votes.reached(voters) {
             self.on_chosen(turn, row);
         }
     }
@@ -632,6 +646,7 @@ impl Replica {
 
     /// A group that is chosen: logs the value, answers when the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
+        self.cancel_attempt_timer(row, group.round, group.round_ends);
         self.strong.proposals.remove(&group.round);
         if let GroupPhase::Accept(proposal) = &group.phase {
             let results = self.results(turn, row, group, proposal);

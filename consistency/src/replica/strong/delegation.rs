@@ -6,7 +6,8 @@
 //!
 //! The coordinator accepts last. Its vote completes the quorum, so it logs the value in the same step, and everything
 //! that the step sends waits until that vote is durable. The coordinator's promise and its acceptance are both votes,
-//! so a node that may have lost votes does not delegate.
+//! so a node that may have lost votes does not delegate. The promises on the way to the delegate do not wait for a sync
+//! (`dependencies.rs`).
 //!
 //! A ballot is sent along only one route. After a timeout, the coordinator tries the next region with a new ballot.
 //! After a rejection, it stops delegating the batch and uses combining or the two ordinary phases. If an earlier
@@ -170,10 +171,7 @@ impl Replica {
         let (mut slot, record) = self.load_row(turn, row).ok()?;
         let batches = self.batches(row);
         let eventual = record.as_ref().map_or(0, |record| bytes_of(&record.state));
-        let value = slot
-            .value
-            .as_ref()
-            .map_or(0, |value| bytes_of(value.as_ref()));
+        let value = slot.value.as_ref().map_or(0, |it| it.estimated_bytes());
         let shipped: usize = batches.iter().map(bytes_of).sum();
         if shipped + value + eventual > DELEGATE_BYTES_MAX {
             return None;

@@ -22,6 +22,7 @@ use crate::request::Path;
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;
+use crate::replica::strong::StrongState;
 use crate::replica::strong::group::{Group, GroupPhase};
 use crate::replica::{Replica, Timer};
 
@@ -55,6 +56,14 @@ impl KeptBallots {
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.young.retain(|row, _| row.shard() != shard);
         self.old.retain(|row, _| row.shard() != shard);
+    }
+}
+
+impl StrongState {
+    /// Drops all reserved ballots, because a peer has restarted. Its restart promise is above them, and a rejection would take longer
+    /// than a new ballot.
+    pub(crate) fn forget_reserved_ballots(&mut self) {
+        self.kept = KeptBallots::default();
     }
 }
 

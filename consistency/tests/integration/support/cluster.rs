@@ -40,6 +40,8 @@ pub(crate) struct Machine {
     pub(crate) skew_ms: i64,
     /// Whether syncs wait for a command.
     pub(crate) frozen: bool,
+    /// The store sequence of the newest synced write.
+    synced: u64,
     incarnation: u32,
     start: u64,
     lives: u64,
@@ -65,6 +67,7 @@ impl Machine {
             copy: None,
             skew_ms: 0,
             frozen: false,
+            synced: 0,
             incarnation: 1000 + u32::from(node.0),
             start: 0,
             lives: 0,
@@ -120,6 +123,8 @@ pub(crate) struct Cluster {
     next_op: u64,
     pub(crate) rules: Rules,
     pub(crate) retention: Retention,
+    /// Whether a frozen node sends the messages that [may leave early](hansa_consistency::message::Envelope::may_leave_early).
+    pub(crate) sends_early: bool,
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
@@ -211,6 +216,7 @@ impl Cluster {
             next_op: 0,
             rules,
             retention,
+            sends_early: false,
         };
         for node in nodes {
             cluster.start(node);
@@ -414,6 +420,7 @@ impl Cluster {
     pub(crate) fn sync(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         machine.disk.sync();
+        machine.synced = machine.replica.as_ref().map_or(0, Replica::store_sequence);
         for effect in std::mem::take(&mut machine.waiting) {
             self.carry_out(node, effect, false);
         }
@@ -459,6 +466,7 @@ impl Cluster {
                     machine.disk.sync();
                 }
             }
+            Effect::StoreSequence { sequence, .. } if !machine.frozen => machine.synced = sequence,
             Effect::StoreSequence { .. } => {}
             Effect::Outdated(eviction) => machine.outdated = Some(eviction),
             Effect::Dispensable {
@@ -473,7 +481,10 @@ impl Cluster {
             {
                 self.outcomes.insert(id, (self.now, result));
             }
-            Effect::Send { to, envelope } if !machine.disk.is_pending() => {
+            Effect::Send { to, envelope }
+                if !machine.disk.is_pending()
+                    || (self.sends_early && envelope.may_leave_early(machine.synced)) =>
+            {
                 self.post.send(self.now, latency, Mail { to, envelope });
             }
             waits => machine.waiting.push(waits),

@@ -321,6 +321,17 @@ impl Disk {
         self.touched_pending.replace(false)
     }
 
+    /// Whether a write to this key is not synced yet.
+    pub(super) fn is_unsynced(&self, family: Family, key: Bytes) -> bool {
+        self.pending(&(family, key)).is_some()
+    }
+
+    /// The value that this key would have after a power failure.
+    pub(super) fn synced(&self, family: Family, key: Bytes) -> Option<&Bytes> {
+        let key = (family, key);
+        self.pending(&key).unwrap_or_else(|| self.rows.get(&key))
+    }
+
     /// The durable value of a key that an unsynced group wrote: `Some(old)`, else `None`.
     fn pending(&self, key: &Key) -> Option<Option<&Bytes>> {
         let mut unsynced = self.groups.iter().rev().take_while(|group| !group.synced);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::codec::Encode;
+use hansa_consistency::codec::Encoder;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::message::{Delegated, Envelope, Message};
@@ -98,7 +98,10 @@ impl Invariants {
     }
 
     fn proposed(&mut self, row: &Row, ballot: Ballot, value: &StrongValue) {
-        let digest = xxhash_rust::xxh3::xxh3_128(&value.to_record());
+        // A stored vote can lack its request IDs. The replica's audit checks those.
+        let mut out = Encoder::default();
+        value.encode_without_request_ids(&mut out);
+        let digest = xxhash_rust::xxh3::xxh3_128(&out.finish());
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
         let known = proposal.value.get_or_insert_with(|| (digest, value.etag()));
         if known.0 != digest {

@@ -304,6 +304,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::SlotScanEndsAfterBatch
         | Mutant::LostSlotsKeptAfterBatch
         | Mutant::TombstoneSearchEndsAfterBatch => Some(Focus::Background),
+        Mutant::PromiseLostAtRestart => Some(Focus::Background),
         Mutant::GroupOmitsLastShard | Mutant::GroupDigestOfOneShard => Some(Focus::Shards),
         _ => None,
     }
@@ -331,7 +332,8 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::RetiredWins
         | Mutant::FenceRestarts
         | Mutant::NoFloor => Some(Shape::Forgetting),
-        Mutant::PromiseNotDurable => Some(Shape::Crashing),
+        Mutant::PromiseNotDurable | Mutant::PromiseLostAtRestart => Some(Shape::Crashing),
+        Mutant::UnsyncedStateReported | Mutant::AcceptanceSentEarly => Some(Shape::Contended),
         // A clock goes back only over a restart shorter than it ran ahead.
         Mutant::ClockNotReserved => Some(Shape::Flapping),
         Mutant::OwnClockRules | Mutant::FastestClockRules | Mutant::TimeSetBack => {

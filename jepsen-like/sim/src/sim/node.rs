@@ -1,19 +1,19 @@
 //! One simulated node: the real replica with a simulated disk and clock. As in the real driver, a step's output is held
-//! until all earlier writes are synced, except for a local read that used no unsynced data.
+//! until all earlier writes are synced, except for a read that used no unsynced data and for the early messages of the strong
+//! register. A crash can therefore lose a vote after messages of its step have left.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::codec::Encode;
 use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
-use hansa_consistency::message::{Message, Need, Transfer};
+use hansa_consistency::message::{Envelope, Message, Need, Transfer};
 use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
@@ -25,6 +25,7 @@ use hansa_consistency::value::State;
 use hansa_jepsen_check::nemesis::{Clock, Disk as DiskFault};
 
 use super::disk::{self, Disk, LostEntry};
+use super::early_messages::{EarlyMessages, promise_in, synced_sequence};
 use super::forgotten::forgotten_by;
 
 /// Wall time at the start of a run, milliseconds since 1970.
@@ -78,6 +79,8 @@ pub(super) enum BackgroundWork {
     Seal,
     History,
     Transfer,
+    /// A promise has left the node before its sync.
+    Promise,
 }
 
 impl BackgroundWork {
@@ -163,6 +166,8 @@ pub struct Node {
     /// Whether its last step was the first since startup to request votes after a data loss.
     pub(super) begins_vote_recovery: bool,
     has_requested_votes: bool,
+    /// The messages that left before a sync.
+    pub(super) early: EarlyMessages,
     /// What its disk does.
     pub disk_fault: DiskFault,
     /// Whether its disk failed it: it answers nobody until it is started again.
@@ -226,6 +231,7 @@ impl Node {
             check_due_us: 0,
             begins_vote_recovery: false,
             has_requested_votes: false,
+            early: EarlyMessages::default(),
             disk_fault: DiskFault::Healthy,
             stranded: false,
             paused: false,
@@ -316,6 +322,8 @@ impl Node {
         let mut replica = replica.map_err(|error| error.to_string())?;
         replica.set_batch_sizes(self.batches);
         self.greeted = replica.status(self.now(now_us)).hlc;
+        let lost_data = self.lost_data || self.renewed;
+        self.early.restarted(&replica, &self.disk, lost_data);
         self.replica = Some(replica);
         self.sequence = stored;
         self.wake_us = None;
@@ -513,8 +521,15 @@ impl Node {
                 Effect::Reply { waits: false, .. } | Effect::Note(_) if !touched => {
                     at_once.push(effect);
                 }
+                Effect::Send { to, envelope } => match self.leaves_early(&envelope) {
+                    true => at_once.push(Effect::Send { to, envelope }),
+                    false => said.push(Effect::Send { to, envelope }),
+                },
                 other => said.push(other),
             }
+        }
+        if self.early.violation.is_some() {
+            self.check_due_us = 0;
         }
         let group = self.disk.newest();
         let sequence = self.sequence_for(now_us, votes, &said);
@@ -525,6 +540,21 @@ impl Node {
             accepted,
         });
         (at_once, said)
+    }
+
+    /// Whether a message leaves without waiting for a sync. If it does, it is checked against the disk.
+    fn leaves_early(&mut self, envelope: &Envelope) -> bool {
+        // The first test is cheaper, and rejects most messages.
+        if !envelope.may_leave_early(self.disk.sequence_file())
+            || !envelope.may_leave_early(synced_sequence(&self.disk))
+        {
+            return false;
+        }
+        self.early.sent(envelope, &self.disk);
+        if promise_in(&envelope.message).is_some() {
+            self.work.get_or_insert(BackgroundWork::Promise);
+        }
+        true
     }
 
     /// The sequence to sync before a group leaves: always when it carries votes, else now and then.
@@ -545,7 +575,7 @@ fn vote_of(write: &Write) -> Option<(Row, Accepted)> {
         return None;
     }
     let (row, part) = layout::slot_row(&write.key)?;
-    let accepted = Accepted::from_record(write.value.as_ref()?).ok();
+    let accepted = Accepted::from_slot_record(write.value.as_ref()?).ok();
     let accepted = accepted.filter(|_| part == layout::ACCEPTED)?;
     Some((row, accepted))
 }

@@ -37,7 +37,7 @@ impl Replica {
     ) -> Result<Option<usize>, Damaged> {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
-            let mut slot = self.load_slot(turn, row)?;
+            let mut slot = self.load_slot_for_copy(turn, row, *ballot)?;
             if self.mutant_skips(turn, vote, slot.accepted) {
                 continue;
             }

@@ -3,6 +3,8 @@
 //! Random faults rarely hit work that lasts less than a second. This module recognizes such work by the records that a node writes and
 //! the messages that it receives, and crashes the node soon afterwards. Each kind of work has a limited number of crashes, so they can
 //! continue after the other faults have healed, when much of the work takes place.
+//!
+//! It also crashes nodes immediately after they have sent a promise that is not synced yet.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +37,7 @@ fn chance(work: BackgroundWork) -> u64 {
         BackgroundWork::ShardDeletion | BackgroundWork::LossRecovery => 700,
         BackgroundWork::RowCopy | BackgroundWork::TombstoneCollection | BackgroundWork::Stage => 50,
         BackgroundWork::Seal | BackgroundWork::History | BackgroundWork::Transfer => 10,
+        BackgroundWork::Promise => 20,
     }
 }
 
@@ -69,7 +72,10 @@ impl World {
             && state.random.chance(chance(work))
         {
             // The shortest delays end before the step is durable, and the longest after many further steps.
-            let within_us = 2000 << state.random.below(11);
+            let within_us = match work {
+                BackgroundWork::Promise => 1,
+                _ => 2000 << state.random.below(11),
+            };
             state.next = Some((self.now_us + state.random.below(within_us), id, work));
         }
     }

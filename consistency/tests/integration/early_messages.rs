@@ -1,0 +1,193 @@
+//! Messages of the strong register leave before a sync, unless they depend on a write that is not synced.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_consistency::configuration::FORMAT_CONFIGURED;
+use hansa_consistency::effect::Note;
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+use hansa_consistency::message::Message;
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::replica::Retention;
+use hansa_consistency::request::{Command, Level, Path, Request};
+use hansa_consistency::version::ShardEpoch;
+
+use crate::support::cluster::{Cluster, FORMAT, topology};
+use crate::support::post::Pattern;
+
+const A: NodeId = NodeId(0);
+const B: NodeId = NodeId(1);
+const C: NodeId = NodeId(2);
+
+fn row(key: &str) -> Row {
+    Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap()
+}
+
+fn cluster_of(format: u8, regions: u8, replicas: u16) -> Cluster {
+    let topology = topology(regions, replicas);
+    let mut cluster = Cluster::in_format(format, Retention::default(), Rules::default(), topology);
+    cluster.sends_early = true;
+    wait(&mut cluster, 3000);
+    cluster
+}
+
+fn wait(cluster: &mut Cluster, ms: u64) {
+    cluster.run_until(cluster.now + Duration::from_millis(ms));
+}
+
+fn ask(cluster: &mut Cluster, node: NodeId, command: Command, level: Level) -> OpId {
+    let deadline = cluster.now + Duration::from_secs(5);
+    cluster.ask(node, Request::new(command, level, deadline))
+}
+
+fn put(cluster: &mut Cluster, node: NodeId, key: &str, level: Level) -> OpId {
+    let command = Command::Put(row(key), Bytes::from_static(b"value"));
+    ask(cluster, node, command, level)
+}
+
+fn path(cluster: &Cluster, id: OpId) -> Option<Path> {
+    let (_, result) = cluster.outcomes.get(&id)?;
+    result.as_ref().unwrap().receipt.path
+}
+
+/// Gives a node a fresh clock bound, and then stops its syncs while it has an unrelated write pending.
+fn freeze(cluster: &mut Cluster, node: NodeId) {
+    put(cluster, node, "other", Level::Eventual);
+    cluster.machines.get_mut(&node).unwrap().frozen = true;
+    put(cluster, node, "other", Level::Eventual);
+}
+
+fn thaw(cluster: &mut Cluster, node: NodeId) {
+    cluster.machines.get_mut(&node).unwrap().frozen = false;
+    cluster.sync(node);
+}
+
+/// Holds all messages of one kind back, so that `post.held` shows whether any has left its node.
+fn watch(cluster: &mut Cluster, kind: &str) {
+    cluster.post.hold(Pattern {
+        kinds: vec![kind.to_owned()],
+        from: cluster.machines.keys().copied().collect(),
+        to: cluster.machines.keys().copied().collect(),
+    });
+}
+
+#[test]
+fn a_delegation_waits_for_no_promise_in_format_3() {
+    for (format, replicas) in [(FORMAT, 1), (FORMAT, 3), (FORMAT_CONFIGURED, 1)] {
+        let cluster = &mut cluster_of(format, 3, replicas);
+        for node in 0..replicas {
+            freeze(cluster, NodeId(node));
+        }
+        watch(cluster, "delegated");
+        put(cluster, A, "key", Level::Strong);
+        wait(cluster, 60);
+        let executed = !cluster.post.held.is_empty();
+        assert_eq!(executed, format == FORMAT, "{replicas} replicas");
+    }
+}
+
+#[test]
+fn a_prepared_write_waits_only_for_acceptances_and_its_log_entry() {
+    let cluster = &mut cluster_of(FORMAT, 5, 1);
+    for node in 0..5 {
+        freeze(cluster, NodeId(node));
+    }
+    watch(cluster, "accept");
+    let write = put(cluster, A, "key", Level::Strong);
+    // The round trip to the nearest majority takes 76 ms.
+    wait(cluster, 76);
+    assert_eq!(cluster.post.held.len(), 4);
+
+    cluster.post.release(cluster.now);
+    watch(cluster, "accepted");
+    wait(cluster, 10);
+    assert!(cluster.post.held.is_empty());
+
+    // Two other regions and the proposer are a quorum, but the proposer's own acceptance does not count yet.
+    cluster.post.release(cluster.now);
+    thaw(cluster, NodeId(3));
+    thaw(cluster, NodeId(4));
+    wait(cluster, 40);
+    cluster.sync(A);
+    assert_eq!(path(cluster, write), None, "the log entry is not synced");
+    cluster.sync(A);
+    assert_eq!(path(cluster, write), Some(Path::Prepared));
+}
+
+#[test]
+fn a_proposal_waits_for_the_eventual_write_that_it_absorbs() {
+    for absorbs in [false, true] {
+        let cluster = &mut cluster_of(FORMAT, 5, 1);
+        put(cluster, A, "key", Level::Strong);
+        wait(cluster, 1000);
+        freeze(cluster, A);
+        if absorbs {
+            put(cluster, A, "key", Level::Eventual);
+        }
+        watch(cluster, "accept");
+        put(cluster, A, "key", Level::Strong);
+        assert_eq!(cluster.post.held.is_empty(), absorbs);
+        cluster.sync(A);
+        assert_eq!(cluster.post.held.len(), 4);
+    }
+}
+
+#[test]
+fn a_read_waits_only_for_writes_to_its_own_row() {
+    let cluster = &mut cluster_of(FORMAT, 3, 1);
+    put(cluster, A, "key", Level::Strong);
+    wait(cluster, 1000);
+    for node in [A, B, C] {
+        freeze(cluster, node);
+    }
+    let read = ask(cluster, A, Command::Get(row("key")), Level::Strong);
+    let pending = ask(cluster, A, Command::Get(row("pending")), Level::Strong);
+    put(cluster, B, "pending", Level::Eventual);
+    wait(cluster, 90);
+    assert_eq!(path(cluster, read), Some(Path::Proven));
+    assert_eq!(path(cluster, pending), None);
+}
+
+#[test]
+fn no_message_leaves_in_an_epoch_that_is_not_synced() {
+    let cluster = &mut cluster_of(FORMAT, 3, 1);
+    freeze(cluster, A);
+    let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
+    cluster.feed(A, Event::AdoptEpoch { shard, epoch });
+    watch(cluster, "delegate");
+    put(cluster, A, "key", Level::Strong);
+    assert!(cluster.post.held.is_empty());
+    cluster.sync(A);
+    assert_eq!(cluster.post.held.len(), 1);
+}
+
+#[test]
+fn a_promise_outlives_the_crash_that_loses_its_record() {
+    let cluster = &mut cluster_of(FORMAT, 3, 1);
+    freeze(cluster, A);
+    watch(cluster, "delegate");
+    put(cluster, A, "key", Level::Strong);
+    let Message::Delegate(sent) = cluster.post.held[0].envelope.message.clone() else {
+        panic!("only delegations are held");
+    };
+    cluster.crash(A);
+    cluster.start(A);
+    let machine = &cluster.machines[&A];
+    let replica = machine.replica.as_ref().unwrap();
+    assert!(replica.promised(&row("key"), &machine.disk).unwrap() > sent.ballot);
+}
+
+#[test]
+fn a_restart_promise_rejects_no_reserved_ballot() {
+    let cluster = &mut cluster_of(FORMAT, 5, 1);
+    put(cluster, A, "key", Level::Strong);
+    wait(cluster, 1000);
+    cluster.crash(NodeId(3));
+    cluster.start(NodeId(3));
+    wait(cluster, 3000);
+    let write = put(cluster, A, "key", Level::Strong);
+    wait(cluster, 152);
+    assert_eq!(path(cluster, write), Some(Path::Prepared));
+    assert!(!cluster.notes.contains_key(&Note::Nacked));
+}
