@@ -12,8 +12,10 @@
 //! 4. `metrics/security.rs`: access rules, residency, data keys and the audit log.
 //! 5. `metrics/http.rs`: the `/metrics` and `/healthz` endpoints.
 //! 6. `metrics/verification.rs`: the progress of the scrub and of repair.
+//! 7. `metrics/operations.rs`: client requests and their latency.
 
 mod http;
+mod operations;
 mod peers;
 mod security;
 mod streams;
@@ -43,6 +45,7 @@ use crate::settings::{LiveNames, Names};
 
 pub(crate) use self::http::pages;
 pub use self::http::{Health, serve};
+use self::operations::UsedSeries;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::streams::StreamMetrics;
 pub(crate) use self::streams::WAITS;
@@ -318,6 +321,7 @@ pub struct Metrics {
     store_bytes: Gauge,
     operations: Family<Words<4>, Counter>,
     operation_seconds: Family<Words<3>, Histogram, fn() -> Histogram>,
+    used_series: UsedSeries,
     pipes: Gauge,
     connections: Family<Labels<1>, Gauge>,
     connections_refused: Family<Labels<1>, Counter>,
@@ -403,6 +407,7 @@ impl Metrics {
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latency),
             streams: StreamMetrics::default(),
+            used_series: UsedSeries::default(),
             pipes: Gauge::default(),
             connections: Family::default(),
             connections_refused: Family::default(),
@@ -532,33 +537,6 @@ impl Metrics {
         put(registry, "hansa_damaged_rows", &self.damaged_rows);
         put(registry, "hansa_repair_rows_total", &self.repair_rows);
         put(registry, "hansa_repair_bytes_total", &self.repair_bytes);
-    }
-
-    /// A request was answered. `outcome` is `ok` or the refusal's reason; the keyspace is `None` when there is no such one.
-    pub fn operation(
-        &self,
-        keyspace: Option<KeyspaceId>,
-        (command, level): (&'static str, &'static str),
-        outcome: &'static str,
-        took: Duration,
-    ) {
-        let known = keyspace.and_then(|it| self.keyspaces.get(usize::from(it.0))?.get());
-        let keyspace = known.cloned().unwrap_or(Word::Fixed("unknown"));
-        let labels = [
-            ("keyspace", keyspace),
-            ("command", Word::Fixed(command)),
-            ("level", Word::Fixed(level)),
-            ("outcome", Word::Fixed(outcome)),
-        ];
-        self.operations.get_or_create(&labels).inc();
-        // Many are refused at once, which says nothing of what requests take.
-        if outcome != "ok" || WAITS.contains(&command) {
-            return;
-        }
-        let [keyspace, command, level, _] = labels;
-        let labels = [keyspace, command, level];
-        let seconds = self.operation_seconds.get_or_create(&labels);
-        seconds.observe(took.as_secs_f64());
     }
 
     /// A Pipe was opened (`1`) or closed (`-1`).

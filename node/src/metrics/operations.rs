@@ -1,0 +1,120 @@
+//! Counts client requests and their latency.
+//!
+//! Finding a series in a metric family hashes all of its label names and values. Every request is counted, so each keyspace
+//! keeps a short list of the series that it has used.
+
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use hansa_consistency::key::KeyspaceId;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::Histogram;
+
+use super::{Metrics, WAITS, Word};
+use crate::limits::KEYSPACES_MAX;
+
+/// The command, level and outcome of a request.
+type RequestLabels = [&'static str; 3];
+
+struct Series {
+    labels: RequestLabels,
+    count: Counter,
+    /// `None` if the latency of such requests is not recorded.
+    seconds: Option<Histogram>,
+}
+
+impl Series {
+    fn record(&self, took: Duration) {
+        self.count.inc();
+        if let Some(seconds) = &self.seconds {
+            seconds.observe(took.as_secs_f64());
+        }
+    }
+}
+
+/// The series in use, by keyspace. The last list is for requests that name an unknown keyspace.
+pub(super) struct UsedSeries(Vec<RwLock<Vec<Series>>>);
+
+impl Default for UsedSeries {
+    fn default() -> UsedSeries {
+        UsedSeries((0..=KEYSPACES_MAX).map(|_| RwLock::default()).collect())
+    }
+}
+
+impl Metrics {
+    /// Counts a client request that has ended. `keyspace` is `None` if the topology has no keyspace of the requested name.
+    pub fn operation(
+        &self,
+        keyspace: Option<KeyspaceId>,
+        (command, level): (&'static str, &'static str),
+        outcome: &'static str,
+        took: Duration,
+    ) {
+        let index = keyspace.map_or(KEYSPACES_MAX, |it| usize::from(it.0));
+        let name = self.keyspaces.get(index).and_then(|it| it.get());
+        let list = &self.used_series.0[name.map_or(KEYSPACES_MAX, |_| index)];
+        let labels = [command, level, outcome];
+        // Poisoning is harmless: each change is one insertion.
+        let used = list.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(series) = used.iter().find(|it| it.labels == labels) {
+            series.record(took);
+            return;
+        }
+        drop(used);
+        let series = self.series(name.cloned().unwrap_or(Word::Fixed("unknown")), labels);
+        series.record(took);
+        let mut used = list.write().unwrap_or_else(PoisonError::into_inner);
+        if used.iter().all(|it| it.labels != labels) {
+            used.push(series);
+        }
+    }
+
+    fn series(&self, keyspace: Word, labels: RequestLabels) -> Series {
+        let [command, level, outcome] = labels;
+        let counted = [
+            ("keyspace", keyspace),
+            ("command", Word::Fixed(command)),
+            ("level", Word::Fixed(level)),
+            ("outcome", Word::Fixed(outcome)),
+        ];
+        let count = self.operations.get_or_create_owned(&counted);
+        let [timed @ .., _] = counted;
+        // Rejections are often immediate, so they would distort the latency.
+        let is_timed = outcome == "ok" && !WAITS.contains(&command);
+        Series {
+            labels,
+            count,
+            seconds: is_timed.then(|| self.operation_seconds.get_or_create_owned(&timed)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_consistency::key::NodeId;
+
+    use super::*;
+    use crate::residency::tests::names;
+
+    #[test]
+    fn repeated_requests_add_to_their_own_series() {
+        let metrics = Metrics::new(names(), NodeId(0));
+        let took = Duration::from_millis(1);
+        for _ in 0..3 {
+            metrics.operation(Some(KeyspaceId(0)), ("get", "strong"), "ok", took);
+        }
+        for keyspace in [None, Some(KeyspaceId(200))] {
+            metrics.operation(keyspace, ("get", "strong"), "ok", took);
+        }
+        metrics.operation(Some(KeyspaceId(0)), ("get", "strong"), "overloaded", took);
+        let text = metrics.encode().unwrap();
+        let values = |metric: &str| {
+            let samples = text.lines().filter(|it| it.starts_with(metric));
+            let mut values: Vec<&str> = samples.filter_map(|it| it.rsplit(' ').next()).collect();
+            values.sort_unstable();
+            values.join(" ")
+        };
+        assert_eq!(values("hansa_operations_total{"), "1 2 3");
+        assert_eq!(values("hansa_operation_seconds_count{"), "2 3");
+    }
+}
