@@ -621,6 +621,11 @@ impl DriverHandle {
     pub fn now(&self) -> Now {
         self.status.borrow().time(now())
     }
+
+    /// The monotonic part of [`Self::now`], which is cheaper to read alone.
+    pub(crate) fn monotonic(&self) -> Duration {
+        clock::boottime()
+    }
 }
 
 /// A request without a session or a name of its own.

@@ -20,7 +20,7 @@ pub fn now() -> Now {
     }
 }
 
-fn boottime() -> Duration {
+pub(super) fn boottime() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     // It counts from the boot, and nanoseconds are less than a second of them: neither is ever out of bounds.
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);

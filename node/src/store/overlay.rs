@@ -3,6 +3,8 @@
 //! The driver steps the next group of events while the previous group is being synced. The core must see every earlier
 //! write, durable or not, but a reply that depends on a pending write must wait for its sync. The overlay therefore
 //! reports the newest pending group that a read touched. See [`crate::driver`] for an example.
+//!
+//! `overlay/pending.rs` holds the pending writes.
 
 mod pending;
 

@@ -82,7 +82,8 @@ impl Edge {
         self.kv.hot.note(&command);
         if !options.wishes.is_empty() {
             let voting: Vec<RegionId> = self.names().topology().voting_regions(keyspace).collect();
-            return self.read_best(options, &voting, command).await;
+            // Boxed, so that it does not enlarge the future of every request.
+            return Box::pin(self.read_best(options, &voting, command)).await;
         }
         let reply = self.ask(options.request(command)).await?;
         Ok(ServedRead {
