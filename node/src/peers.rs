@@ -18,22 +18,24 @@
 //! 4. `peers/inbound.rs`: the receiving end of a link.
 //! 5. `peers/trips.rs`: periodic reports of round-trip times.
 //! 6. `peers/start.rs`: compatibility with the released signatures of `Peers::start`.
+//! 7. `peers/request_ids.rs`: sending the request IDs of strong values as differences.
 //!
 //! [`crate::greeting`] describes the handshake, and `wire/envelope.rs` encodes the messages.
 
 pub(crate) mod inbound;
 mod link;
 mod outbox;
+mod request_ids;
 mod start;
 mod trips;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Envelope;
+use hansa_consistency::message::{DetachedRequestIds, Envelope};
 use hansa_proto::v1::{PeerFrame, peer_frame};
 use prost::Message as _;
 use tokio::runtime::Handle;
@@ -42,6 +44,7 @@ use tokio::task::JoinSet;
 
 use self::link::Link;
 use self::outbox::{Outbox, Parcel};
+use self::request_ids::QueuedRequestIds;
 pub use self::start::StartArguments;
 use crate::certs::Certs;
 use crate::driver::{DriverHandle, Outbound};
@@ -64,6 +67,8 @@ pub struct Outboxes {
     metrics: Arc<Metrics>,
     oversized: Oversized,
     border: Derived<Border>,
+    /// Reports the format that all nodes read. It is set when the links start.
+    greeting: OnceLock<Arc<Greeting>>,
 }
 
 impl Outboxes {
@@ -80,6 +85,7 @@ impl Outboxes {
             boxes: watch::Sender::default(),
             metrics,
             oversized: Oversized::default(),
+            greeting: OnceLock::new(),
         };
         outboxes.update_peers(&names.get());
         Arc::new(outboxes)
@@ -131,7 +137,7 @@ impl Oversized {
 }
 
 impl Outbound for Outboxes {
-    fn send(&self, to: NodeId, envelope: Envelope) {
+    fn send(&self, to: NodeId, mut envelope: Envelope) {
         let boxes = self.boxes.borrow();
         let Some(outbox) = boxes.get(&to) else {
             return;
@@ -146,6 +152,10 @@ impl Outbound for Outboxes {
         let Some(crossings) = border.pass(to, &envelope.message) else {
             return dropped(0);
         };
+        let ids = match self.greeting.get().is_some_and(|it| it.writes_format_3()) {
+            true => DetachedRequestIds::take(&mut envelope.message),
+            false => None,
+        };
         let frame = PeerFrame {
             body: Some(peer_frame::Body::Envelope(envelope_to_wire(envelope))),
         };
@@ -155,7 +165,16 @@ impl Outbound for Outboxes {
             self.oversized.note(to, kind, bytes);
             return;
         }
-        if !outbox.push(Parcel { frame, kind, bytes }) {
+        let parcel = Parcel {
+            frame,
+            kind,
+            bytes: bytes + ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes),
+            request_ids: ids.map(|ids| QueuedRequestIds {
+                ids,
+                crossings: crossings.iter().map(|it| it.sent_bytes.clone()).collect(),
+            }),
+        };
+        if !outbox.push(parcel) {
             return dropped(bytes);
         }
         for crossing in crossings {
@@ -177,6 +196,7 @@ struct Dialler {
 
 impl Dialler {
     fn start(self, runtime: &Handle) -> Peers {
+        let _ = self.outboxes.greeting.set(Arc::clone(&self.greeting));
         let (mut links, outboxes) = (JoinSet::new(), Arc::clone(&self.outboxes));
         if let Some(edge) = &self.edge {
             let (outboxes, edge) = (Arc::clone(&outboxes), Arc::clone(edge));

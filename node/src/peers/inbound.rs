@@ -10,10 +10,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::message::RequestIdDecoder;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_frame::Body;
@@ -247,6 +249,15 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
+    /// Returns the caller's number if it is the member of this cluster that its request names.
+    fn admit(&self, shown: Credentials, cluster_id: &str, node: &str) -> Option<NodeId> {
+        let names = self.edge.names();
+        let (shown, node) = (shown.current(&names), names.node(node)?);
+        let is_member = cluster_id == names.cluster_id() && names.takes_part(node);
+        (is_member && may_speak_as(&shown.who, node) && !self.edge.access().denies(&shown))
+            .then_some(node)
+    }
+
     pub(crate) fn new(edge: Arc<Edge>, greeting: Arc<Greeting>) -> PeerService {
         PeerService {
             edge,
@@ -272,6 +283,7 @@ struct Inbound {
     peer: NodeId,
     frames: Streaming<PeerFrame>,
     traffic: Traffic,
+    request_ids: RequestIdDecoder,
 }
 
 impl Inbound {
@@ -309,9 +321,16 @@ impl Inbound {
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
             }
-            match frame.body {
+            let (body, difference) = match frame.body {
+                Some(Body::EnvelopeWithRequestIds(it)) => {
+                    let envelope = it.envelope.unwrap_or_default();
+                    (Some(Body::Envelope(envelope)), Some(it.difference))
+                }
+                other => (other, None),
+            };
+            match body {
                 Some(Body::Envelope(envelope)) => {
-                    if let Err(status) = self.receive(envelope).await {
+                    if let Err(status) = self.receive(envelope, difference).await {
                         let peer = names.node_name(self.peer);
                         tracing::warn!(
                             peer,
@@ -331,7 +350,8 @@ impl Inbound {
                     self.edge.heard().said(self.peer, known);
                 }
                 // A frame of a later version.
-                Some(Body::Hello(_) | Body::Closing(_)) | None => {}
+                Some(Body::Hello(_) | Body::Closing(_) | Body::EnvelopeWithRequestIds(_))
+                | None => {}
             }
         }
     }
@@ -341,14 +361,23 @@ impl Inbound {
         names.takes_part(self.peer) && names.takes_part(self.edge.node)
     }
 
-    async fn receive(&mut self, envelope: v1::Envelope) -> Result<(), Status> {
-        let bytes = envelope.encoded_len();
-        let envelope =
+    /// Passes a message to the driver. `difference` holds the message's request IDs if they were sent separately.
+    async fn receive(
+        &mut self,
+        envelope: v1::Envelope,
+        difference: Option<Bytes>,
+    ) -> Result<(), Status> {
+        let bytes = envelope.encoded_len() + difference.as_ref().map_or(0, Bytes::len);
+        let mut envelope =
             envelope_from_wire(envelope).map_err(|error| garbled_peer(error.to_string()))?;
         if envelope.from != self.peer {
             return Err(garbled_peer(
                 "the message's sender is not the node that opened this connection",
             ));
+        }
+        if let Some(difference) = difference {
+            let restored = self.request_ids.restore(&mut envelope.message, &difference);
+            restored.map_err(|error| garbled_peer(error.to_string()))?;
         }
         self.traffic.count(envelope.message.name(), bytes);
         if self
@@ -371,19 +400,10 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::PeerChangesRequest>,
     ) -> Result<Response<v1::PeerChangesReply>, Status> {
-        let (shown, names, edge) = (credentials_of(&request), self.edge.names(), &self.edge);
-        let share = request.into_inner();
-        let shown = shown.current(&names);
+        let (shown, share, edge) = (credentials_of(&request), request.into_inner(), &self.edge);
+        let peer = self.admit(shown, &share.cluster_id, &share.node);
         // What stays in the region passes no border.
-        let is_neighbour = |it: NodeId| {
-            may_speak_as(&shown.who, it)
-                && names.takes_part(it)
-                && names.region_of(it) == edge.region()
-        };
-        if share.cluster_id != names.cluster_id()
-            || !names.node(&share.node).is_some_and(is_neighbour)
-            || edge.access().denies(&shown)
-        {
+        if peer.is_none_or(|it| edge.names().region_of(it) != edge.region()) {
             return Err(refused_peer(
                 "only nodes in the same region and cluster may request changes on the peer port",
             ));
@@ -399,17 +419,14 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::PeerReportRequest>,
     ) -> Result<Response<v1::NodeReport>, Status> {
-        let (shown, names) = (credentials_of(&request), self.edge.names());
-        let (shown, caller) = (shown.current(&names), request.into_inner());
-        let is_member = |it: &NodeId| may_speak_as(&shown.who, *it) && names.takes_part(*it);
-        let is_admitted =
-            caller.cluster_id == names.cluster_id() && !self.edge.access().denies(&shown);
-        match names.node(&caller.node).filter(is_member) {
-            Some(peer) if is_admitted => Ok(Response::new(self.edge.report(&Who::Node(peer)))),
-            _ => Err(refused_peer(
+        let (shown, caller) = (credentials_of(&request), request.into_inner());
+        let Some(peer) = self.admit(shown, &caller.cluster_id, &caller.node) else {
+            return Err(refused_peer(
                 "only nodes of the same cluster may request a report on the peer port",
-            )),
-        }
+            ));
+        };
+        let report = self.edge.report(Who::Node(peer)).await;
+        Ok(Response::new(report.map_err(|it| self.edge.refusal(it))?))
     }
 
     async fn link(
@@ -462,6 +479,7 @@ impl Peer for PeerService {
             peer,
             frames,
             traffic: self.edge.metrics.traffic(peer, Direction::Received),
+            request_ids: RequestIdDecoder::default(),
         };
         let link = stream::once(async move { Ok(greeting) }).chain(inbound.replies());
         Ok(Response::new(Box::pin(link)))

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::message::RequestIdEncoder;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::transport::{Channel, Endpoint};
@@ -14,6 +15,7 @@ use tonic::{Status, Streaming};
 
 use super::inbound::{HelloError, check_hello, has_left};
 use super::outbox::{Outbox, Parcel};
+use super::request_ids::encode_request_ids;
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
@@ -284,14 +286,16 @@ impl Link {
         };
         let outbox = Arc::clone(&self.outbox);
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
-        let said = (Some(hello), outbox, traffic);
-        stream::unfold(said, move |(hello, outbox, mut traffic)| async move {
+        let peers = self.names.get().members().count().saturating_sub(1);
+        let state = (Some(hello), outbox, traffic, RequestIdEncoder::new(peers));
+        stream::unfold(state, move |state| async move {
+            let (hello, outbox, mut traffic, mut encoder) = state;
             if let Some(hello) = hello {
-                return Some((hello, (None, outbox, traffic)));
+                return Some((hello, (None, outbox, traffic, encoder)));
             }
-            let parcel = outbox.next(number).await?;
+            let parcel = encode_request_ids(&mut encoder, outbox.next(number).await?);
             traffic.count(parcel.kind, parcel.bytes);
-            Some((parcel.frame, (None, outbox, traffic)))
+            Some((parcel.frame, (None, outbox, traffic, encoder)))
         })
     }
 }
