@@ -1,16 +1,14 @@
 //! Several sinks write one table in SeaweedFS, while they are killed and the store becomes unreachable.
 
-use std::env;
-use std::process::{Command, Stdio};
-
 use object_store::ObjectStoreExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::AmazonS3;
 use serde_json::Value as Json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use crate::world::{Running, has_python, python, until};
+use crate::weed::{self, KEYS, Weed};
+use crate::world::{has_python, python, until};
 
 /// Forwards connections from one port to another, until the result is shut down.
 async fn proxy(from: u16, to: u16) -> JoinSet<()> {
@@ -47,8 +45,7 @@ async fn position(bucket: &AmazonS3, version: &mut u64) -> Option<u64> {
 
 #[tokio::test]
 async fn racing_sinks_write_each_change_to_s3_once_despite_kills_and_an_outage() {
-    let Some(weed) = env::var_os("HANSA_SINK_WEED") else {
-        println!("not run: the table in S3: HANSA_SINK_WEED names no SeaweedFS binary");
+    let Some(weed) = weed::binary("the table in S3") else {
         return;
     };
     if !has_python("the table in S3") {
@@ -56,65 +53,16 @@ async fn racing_sinks_write_each_change_to_s3_once_despite_kills_and_an_outage()
     }
     let node = Node::start(&[]).await;
     let folder = node.folder.path();
-    let keys = [
-        ("AWS_ACCESS_KEY_ID", "test"),
-        ("AWS_SECRET_ACCESS_KEY", "test"),
-    ];
     let (proxy_port, s3_port) = (node.ports + 9, node.ports + 10);
-    let mut command = Command::new(weed);
-    command
-        .env_clear()
-        .env("HOME", folder)
-        .envs(keys)
-        .current_dir(folder);
-    command.args([
-        "server",
-        "-s3",
-        "-dir=.",
-        "-ip=127.0.0.1",
-        "-ip.bind=127.0.0.1",
-    ]);
-    command.args([
-        "-master.telemetry=false",
-        "-master.peers=none",
-        "-s3.port.iceberg=0",
-    ]);
-    command.args([
-        "-master.volumeSizeLimitMB=16",
-        "-volume.max=20",
-        "-volume.minFreeSpace=0",
-    ]);
-    command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
-    for (port, server) in (s3_port..)
-        .step_by(2)
-        .zip(["s3", "master", "volume", "filer"])
-    {
-        command.arg(format!("-{server}.port={port}"));
-        command.arg(format!("-{server}.port.grpc={}", port + 1));
-    }
-    command.stdout(Stdio::null()).stderr(Stdio::null());
-    let _weed = command.spawn().map(Running).unwrap();
-
-    let endpoint = format!("http://127.0.0.1:{s3_port}");
-    let bucket = AmazonS3Builder::new()
-        .with_endpoint(&endpoint)
-        .with_allow_http(true)
-        .with_bucket_name("lake")
-        .with_access_key_id("test")
-        .with_secret_access_key("test")
-        .build()
-        .unwrap();
-    // The table starts with this row. SeaweedFS creates the bucket on the first write.
+    let store = Weed::start(&weed, folder, s3_port);
+    // The table starts with this row.
     node.put_stable("orders/first").await;
-    until("SeaweedFS", async || {
-        bucket.put(&"ready".into(), "ready".into()).await.is_ok()
-    })
-    .await;
+    let (bucket, endpoint) = (store.bucket("lake").await, store.endpoint.as_str());
 
     let proxied = format!("http://127.0.0.1:{proxy_port}");
     let environment = [
-        keys[0],
-        keys[1],
+        KEYS[0],
+        KEYS[1],
         ("AWS_ENDPOINT", proxied.as_str()),
         ("AWS_ALLOW_HTTP", "true"),
     ];
