@@ -7,10 +7,12 @@
 )]
 
 mod detect;
+mod history;
 mod import;
 mod kafka;
 mod lake;
 mod receiver;
 mod refusals;
 mod webhook;
+mod weed;
 mod world;
