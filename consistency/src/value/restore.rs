@@ -1,0 +1,208 @@
+//! The states that a point-in-time restore and an undo merge into a row.
+//!
+//! An archived state cannot be merged as it is. In its own keyspace, it loses to everything that was written later. In another
+//! keyspace, the logs start again at position 1, so its removed adds and replaced siblings would cancel future writes.
+//!
+//! A [`Restorer`] therefore writes the archived *value* again, under an origin that no node uses. The origin depends only on the time
+//! window, so a repeated restore or undo produces the same states, and merging them twice changes nothing.
+//!
+//! # Writes that race with an undo
+//!
+//! An undo cancels only the writes that the row held at the end of the window. It does not need a lock or a condition, and it cannot
+//! erase a write that it has not seen:
+//!
+//! | Type | State of the undo | Result of a write after the window |
+//! | --- | --- | --- |
+//! | Register | The old value, with a stamp at the end of the window | The write has a higher stamp, and wins. |
+//! | Counter | A reset of the totals at the end of the window, and the old total | An increment is added to the old total. |
+//! | Set element | A removal of the adds at the end of the window, and a new add if the element was present | An add survives. |
+//! | Siblings | The old values, which replace those at the end of the window | The written value remains as a sibling. |
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use crdts::LWWReg;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    Actor, CausalHistory, Counter, Element, Payload, Quota, Seen, Siblings, State, Update, Writer,
+};
+use crate::clock::Hlc;
+use crate::codec::Encode;
+use crate::key::NodeId;
+use crate::mutants::Rules;
+use crate::version::{Dot, Origin, Stamp, Tag};
+
+/// The node number in the origins of restorers. No topology has so many nodes.
+const RESTORER_NODE: NodeId = NodeId(u16::MAX);
+
+/// The writer of one restore or undo.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Restorer {
+    origin: Origin,
+    /// The last timestamp of the window.
+    end: Hlc,
+}
+
+fn origin_named(name: &[u8]) -> Origin {
+    Origin {
+        node: RESTORER_NODE,
+        incarnation: (xxh3_64(name) as u32).max(1),
+    }
+}
+
+impl Restorer {
+    /// The writer that undoes the changes after `from_ms` and up to `to_ms`. A restore to a time passes that time twice.
+    pub fn new(from_ms: u64, to_ms: u64) -> Restorer {
+        Restorer {
+            origin: origin_named(&[from_ms.to_be_bytes(), to_ms.to_be_bytes()].concat()),
+            end: Hlc(Hlc::from_ms(to_ms).0 | u64::from(u16::MAX)),
+        }
+    }
+
+    /// The state that gives a row of an empty keyspace the value and expiry time of `state`, which must hold a value.
+    pub fn copy(self, state: &State) -> State {
+        match state {
+            // Neither names a log position that a later write is compared with. The register keeps its etag.
+            State::Register(_) | State::Distinct(_) => state.clone(),
+            State::Counter(counter) => self.copy_counter(state, counter),
+            State::Element(element) => {
+                let expiry = Some(element.expires_at()).filter(|it| *it > Hlc::ZERO);
+                State::Element(Element::added(self.dot()).expiring_at(expiry))
+            }
+            State::Quota(quota) => {
+                let added = quota
+                    .left()
+                    .and_then(|it| Quota::default().plus(self.origin, it));
+                State::Quota(added.unwrap_or_else(|_| quota.clone()))
+            }
+            State::Siblings(siblings) => State::Siblings(self.siblings(siblings.values())),
+        }
+    }
+
+    /// The state that turns a row from `after` back into `before`, which is `None` if the row held no value.
+    ///
+    /// `is_collected` means that `after` held no value and that the row was since garbage-collected. Returns `None` if no merge can
+    /// make the change: a distinct count only grows, and taking from a quota needs the shares of its nodes.
+    pub fn revert(
+        self,
+        after: &State,
+        before: Option<&State>,
+        is_collected: bool,
+    ) -> Option<State> {
+        let mut change = match after {
+            State::Register(register) => {
+                let stamp = Stamp {
+                    // Eventual writes to a collected row start at 0 again, and must win.
+                    strong_version: match is_collected {
+                        true => 0,
+                        false => register.marker.strong_version,
+                    },
+                    hlc: self.end.max(Hlc(register.marker.hlc.0.saturating_add(1))),
+                    tag: Tag::Entry(self.dot()),
+                };
+                let payload = Payload {
+                    value: before.and_then(State::bytes).cloned(),
+                    expires_at: before.map_or(Hlc::ZERO, State::expires_at),
+                    lineage: CausalHistory::default(),
+                };
+                let write = State::Register(LWWReg {
+                    val: payload,
+                    marker: stamp,
+                });
+                return Some(write.over(Some(after)));
+            }
+            State::Quota(quota) => {
+                let old = before.map_or(Ok(0), State::total).ok()?;
+                let missing = Some(old - quota.left().ok()?).filter(|it| *it >= 0)?;
+                let added = Quota::default().plus(self.origin, missing);
+                return added.ok().map(State::Quota);
+            }
+            State::Distinct(_) => return None,
+            State::Counter(counter) => State::Counter(counter.reset_observed()),
+            State::Element(element) => State::Element(element.remove_observed()),
+            State::Siblings(siblings) => {
+                let name = (Actor::Origin(self.origin), 1);
+                State::Siblings(Siblings::written(name, None, &siblings.seen()))
+            }
+        };
+        if let Some(before) = before {
+            change.merge(&self.copy(before));
+        }
+        Some(change)
+    }
+
+    /// The same register or siblings with other values, for example with values that were encrypted again.
+    pub fn with_values(self, state: State, mut values: Vec<Bytes>) -> State {
+        match state {
+            State::Register(mut register) => {
+                register.val.value = values.pop();
+                State::Register(register)
+            }
+            State::Siblings(_) => State::Siblings(self.siblings(values)),
+            other => other,
+        }
+    }
+
+    fn dot(self) -> Dot {
+        Dot {
+            origin: self.origin,
+            seq: 1,
+        }
+    }
+
+    fn siblings(self, values: Vec<Bytes>) -> Siblings {
+        let mut all = Siblings::default();
+        for (number, value) in (1..).zip(values) {
+            let name = (Actor::Origin(self.origin), number);
+            all.merge(&Siblings::written(name, Some(value), &Seen::default()));
+        }
+        all
+    }
+
+    fn copy_counter(self, state: &State, counter: &Counter) -> State {
+        let (start, expiry) = (state.written_at(), state.expires_at());
+        let ttl = Duration::from_millis(expiry.ms().saturating_sub(start.ms()));
+        let writer = Writer {
+            actor: Actor::Origin(self.origin),
+            now: start,
+            ttl: (expiry > Hlc::ZERO).then_some(ttl),
+            rules: Rules::default(),
+        };
+        let total = counter.total();
+        let copy = total.and_then(|it| Update::Increment(it).change(None, writer));
+        // One actor cannot hold a total that has overflowed, so each actor keeps its totals under a new name.
+        copy.unwrap_or_else(|_| {
+            let renamed = |actor: Actor| {
+                let name = [self.origin.to_record(), actor.to_record()].concat();
+                Actor::Origin(origin_named(&name))
+            };
+            State::Counter(counter.with_actors(renamed))
+        })
+    }
+}
+
+impl State {
+    /// The bytes of a register, or the values of siblings. Other types have none.
+    pub fn values(&self) -> Vec<Bytes> {
+        match self {
+            State::Siblings(siblings) => siblings.values(),
+            _ => self.bytes().cloned().into_iter().collect(),
+        }
+    }
+
+    /// Whether two states of a row hold the same value and expire in the same millisecond. Both must hold a value.
+    pub fn has_same_value(&self, other: &State) -> bool {
+        let sorted = |state: &State| {
+            let mut values = state.values();
+            values.sort_unstable();
+            values
+        };
+        self.total() == other.total()
+            && self.expires_at().ms() == other.expires_at().ms()
+            && sorted(self) == sorted(other)
+    }
+}
+
+#[cfg(test)]
+mod tests;
