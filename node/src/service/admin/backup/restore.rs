@@ -1,0 +1,490 @@
+//! The node's side of `hansa-sink restore` and `hansa-sink undo`.
+//!
+//! The command computes the past states of rows from its archive, and sends them here. A [`Restorer`] turns each state into a
+//! change that can be merged any number of times. See `docs/operate/point-in-time.md`. The tests are in `sink/tests/sink/restore.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
+use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
+use hansa_consistency::register::{Bundle, Expect};
+use hansa_consistency::request::{Answer, Applied, Command, Found, Level, Reason, Request, Scan};
+use hansa_consistency::topology::{Keyspace, ValueType};
+use hansa_consistency::value::{Restorer, State};
+use hansa_proto::v1;
+use hansa_proto::v1::UndoOutcome;
+
+use crate::access::Asker;
+use crate::driver::plain;
+use crate::failure::Failure;
+use crate::limits::SUBJECTS_AT_ONCE;
+use crate::residency::permits;
+use crate::service::Edge;
+use crate::wire::{self, Target};
+
+/// The name of the internal row, in shard 0, that records the progress of a restore into its keyspace.
+const PROGRESS_ROW: &[u8] = b"restore";
+
+/// The staleness bound for reading a quota. An undo waits this long first, so it sees what any earlier attempt has taken.
+const QUOTA_STALENESS: Duration = Duration::from_secs(2);
+
+/// The number of shards that are checked for rows concurrently.
+const SHARDS_AT_ONCE: usize = 64;
+
+/// The keyspace that one request writes to.
+struct Destination {
+    target: Target,
+    policy: Keyspace,
+    /// The name of the keyspace for which the archived values were encrypted, if they are encrypted per subject.
+    encrypted_for: Option<String>,
+    restorer: Restorer,
+    deadline: Duration,
+}
+
+impl Destination {
+    fn rows_at_once(&self) -> usize {
+        match self.encrypted_for {
+            Some(_) => SUBJECTS_AT_ONCE,
+            None => SCAN_ROWS_MAX,
+        }
+    }
+
+    fn decode(&self, row: &Row, state: &Bytes) -> Result<State, Failure> {
+        let state = State::from_record(state);
+        let state = state.map_err(|error| Failure::invalid("rows", error.to_string()))?;
+        if !self.policy.holds(row).is_some_and(|it| state.fits(it)) {
+            let message = "the type of a row differs from the keyspace's type; use a keyspace of \
+                           the original type";
+            return Err(Failure::wrong_type("rows", message));
+        }
+        Ok(state)
+    }
+}
+
+/// Marks the failure of one row as a failure of a request whose other rows may have been written.
+fn partly_applied(mut failure: Failure) -> Failure {
+    failure.applied = Applied::Maybe;
+    failure
+}
+
+/// Whether a read returned the value of this state.
+fn is_value_of(found: &Found, state: Option<&State>) -> bool {
+    match (found, state) {
+        (Found::Nothing | Found::Total(0), None) | (Found::Member, Some(_)) => true,
+        (Found::Total(total), Some(state)) => state.total() == Ok(*total),
+        (Found::Value(value), Some(state)) => state.bytes() == Some(value),
+        (Found::Siblings(values), Some(state)) => *values == state.values(),
+        _ => false,
+    }
+}
+
+/// Whether a row that was read with this result has not been written since it was in the state `after`.
+fn is_unchanged_since(after: &State, found: &Found, etag: &Bytes, now: Hlc) -> bool {
+    match after {
+        // The etag also changes when shares move between nodes.
+        State::Quota(_) => is_value_of(found, Some(after)),
+        _ if etag.is_empty() => !after.is_found(now),
+        // A read appends a suffix for an expired row, and the context for siblings.
+        _ => etag.starts_with(&after.etag()),
+    }
+}
+
+impl Edge {
+    /// Authorizes, audits and serves `Admin.RestoreProgress`.
+    pub(crate) async fn serve_restore_progress(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::RestoreProgressRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::RestoreProgressReply, Failure> {
+        let did = "restore_progress";
+        let id = self.may_restore(asker, did, &request.keyspace)?;
+        let work = self.restore_progress(&request, self.restore_deadline(within));
+        if request.next.is_empty() {
+            return work.await;
+        }
+        let about = format!("{} bytes", request.next.len());
+        self.recorded(asker, did, Some(id), about, work).await
+    }
+
+    /// Authorizes, audits and serves `Admin.RestoreRows`.
+    pub(crate) async fn serve_restore_rows(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::RestoreRowsRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::RestoreRowsReply, Failure> {
+        let (did, source) = ("restore_rows", &request.source_keyspace);
+        let id = self.may_restore(asker, did, &request.keyspace)?;
+        // Encrypting values again makes them readable to the readers of another keyspace.
+        if self.names().keys_of(id).is_some() && self.names().keyspace(source).is_some() {
+            self.may_back_up(asker, did, source)?;
+        }
+        let restorer = Restorer::new(request.time_ms, request.time_ms);
+        let rows = request.rows.len();
+        let to = self.destination(&request.keyspace, source, restorer, rows, within)?;
+        let about = format!("{rows} rows as of Unix time {} ms", request.time_ms);
+        let work = self.restore_rows(&to, &request.rows);
+        self.recorded(asker, did, Some(id), about, work).await
+    }
+
+    /// Authorizes, audits and serves `Admin.UndoRows`.
+    pub(crate) async fn serve_undo_rows(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::UndoRowsRequest,
+        within: Option<Duration>,
+    ) -> Result<v1::UndoRowsReply, Failure> {
+        let (did, name) = ("undo_rows", &request.keyspace);
+        let id = self.may_restore(asker, did, name)?;
+        let (from, until, rows) = (request.from_ms, request.to_ms, request.rows.len());
+        if from >= until || until > self.hlc().ms() {
+            let message = "the window must end after it starts, and must not end in the future";
+            return Err(Failure::invalid("to_ms", message));
+        }
+        let to = self.destination(name, name, Restorer::new(from, until), rows, within)?;
+        let plan = if request.plan_only { "plan for " } else { "" };
+        let about = format!("{plan}{rows} rows, Unix time {from} to {until} ms");
+        let work = self.undo_rows(&to, &request);
+        self.recorded(asker, did, Some(id), about, work).await
+    }
+
+    fn may_restore(
+        &self,
+        asker: &Asker,
+        did: &'static str,
+        keyspace: &str,
+    ) -> Result<KeyspaceId, Failure> {
+        let id = self.may_back_up(asker, did, keyspace)?;
+        if self.names().holds_keys(id) {
+            let message = "the encryption keys of data subjects cannot be restored to an earlier \
+                           time, because that would reverse erasures";
+            return Err(Failure::invalid("keyspace", message));
+        }
+        if !self.greeting().is_some_and(|it| it.writes_format_3()) {
+            return Err(Failure::not_served(
+                "restoring to a time requires stored format 3, which the cluster does not write \
+                 yet; upgrade and start all nodes, remove any `format_max` setting, and try again",
+            ));
+        }
+        Ok(id)
+    }
+
+    fn restore_deadline(&self, within: Option<Duration>) -> Duration {
+        let most = Duration::from_millis(DEADLINE_MAX_MS);
+        self.driver.now().monotonic + within.map_or(most, wire::in_time).min(most)
+    }
+
+    fn destination(
+        &self,
+        keyspace: &str,
+        source: &str,
+        restorer: Restorer,
+        rows: usize,
+        within: Option<Duration>,
+    ) -> Result<Destination, Failure> {
+        if rows > SCAN_ROWS_MAX {
+            let message = format!("the request has {rows} rows, but the limit is {SCAN_ROWS_MAX}");
+            return Err(Failure::invalid("rows", message));
+        }
+        let (names, target) = (self.names(), self.target(keyspace)?);
+        let keys = names.keys_of(target.id);
+        if let Some(keys) = keys.filter(|it| !permits(&names, *it, self.region())) {
+            let what = format!("keyspace `{keyspace}`");
+            return Err(Failure::residency(&what, names.holder_names(keys)));
+        }
+        let policy = names.topology().keyspace(target.id).cloned();
+        Ok(Destination {
+            target,
+            policy: policy.ok_or_else(Failure::unknown_keyspace)?,
+            encrypted_for: keys.map(|_| source.to_owned()),
+            restorer,
+            deadline: self.restore_deadline(within),
+        })
+    }
+
+    /// Replaces the record if it is the expected one, and returns the record as it is afterwards.
+    async fn restore_progress(
+        &self,
+        request: &v1::RestoreProgressRequest,
+        deadline: Duration,
+    ) -> Result<v1::RestoreProgressReply, Failure> {
+        let target = self.target(&request.keyspace)?;
+        let shard = ShardId {
+            keyspace: target.id,
+            index: 0,
+        };
+        let row = Row::internal(shard, PROGRESS_ROW);
+        let mut record = self.read_progress(&row, deadline).await?;
+        let is_in_use = record.is_empty() && self.has_rows(target, deadline).await?;
+        if !is_in_use && !request.next.is_empty() && record == request.previous {
+            let expect = match record.is_empty() {
+                true => Expect::Absent,
+                false => Expect::Value(record),
+            };
+            let swap = Command::CompareAndSet(row.clone(), expect, Some(request.next.clone()));
+            record = match self.ask(plain(swap, Level::Strong, 0, deadline)).await {
+                Ok(_) => request.next.clone(),
+                Err(lost) if lost.is(Reason::ConditionFailed) => {
+                    self.read_progress(&row, deadline).await?
+                }
+                Err(failure) => return Err(failure),
+            };
+        }
+        Ok(v1::RestoreProgressReply { record, is_in_use })
+    }
+
+    async fn read_progress(&self, row: &Row, deadline: Duration) -> Result<Bytes, Failure> {
+        let get = plain(Command::Get(row.clone()), Level::Strong, 0, deadline);
+        Ok(match self.ask(get).await?.answer {
+            Answer::Read {
+                found: Found::Value(record),
+                ..
+            } => record,
+            _ => Bytes::new(),
+        })
+    }
+
+    /// Whether the keyspace has any row. A tombstone counts, because it would hide the restored value.
+    async fn has_rows(&self, target: Target, deadline: Duration) -> Result<bool, Failure> {
+        let indexes: Vec<u16> = (0..target.policy.shards).collect();
+        for some in indexes.chunks(SHARDS_AT_ONCE) {
+            let mut scans = Vec::new();
+            for index in some {
+                let shard = ShardId {
+                    keyspace: target.id,
+                    index: *index,
+                };
+                let first_row = Command::Scan(Scan {
+                    keyspace: target.id,
+                    from: Bytes::copy_from_slice(&shard.prefix()),
+                    to: Bytes::copy_from_slice(&shard.end().unwrap_or([u8::MAX; 4])),
+                    limit: 1,
+                });
+                scans.push(self.ask(plain(first_row, Level::Eventual, 0, deadline)));
+            }
+            // The context of a scan covers the rows that it returns and the tombstones that it omits.
+            let replies = try_join_all(scans).await?;
+            if replies.iter().any(|it| it.context.newest() > Hlc::ZERO) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn restore_rows(
+        &self,
+        to: &Destination,
+        rows: &[v1::ArchivedRow],
+    ) -> Result<v1::RestoreRowsReply, Failure> {
+        let _room = self.admin.backup_capacity.acquire().await;
+        let mut reply = v1::RestoreRowsReply::default();
+        for some in rows.chunks(to.rows_at_once()) {
+            let work = join_all(some.iter().map(|it| self.restore_row(to, it)));
+            for is_restored in work.await {
+                match is_restored.map_err(partly_applied)? {
+                    true => reply.restored += 1,
+                    false => reply.erased += 1,
+                }
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Returns `false` if the row belongs to an erased subject.
+    async fn restore_row(
+        &self,
+        to: &Destination,
+        archived: &v1::ArchivedRow,
+    ) -> Result<bool, Failure> {
+        let row = self.archived_row(to, archived)?;
+        let state = to.decode(&row, &archived.state)?;
+        if !state.is_found(Hlc::ZERO) {
+            return Err(Failure::invalid("rows", "a row to restore has no value"));
+        }
+        let Some(state) = self.unless_erased(to, archived, state).await? else {
+            return Ok(false);
+        };
+        self.merge_restored(to, row, to.restorer.copy(&state))
+            .await?;
+        Ok(true)
+    }
+
+    async fn undo_rows(
+        &self,
+        to: &Destination,
+        request: &v1::UndoRowsRequest,
+    ) -> Result<v1::UndoRowsReply, Failure> {
+        let plan_only = request.plan_only;
+        if !plan_only && to.policy.value_type == ValueType::Quota {
+            tokio::time::sleep(QUOTA_STALENESS).await;
+        }
+        let _room = self.admin.backup_capacity.acquire().await;
+        let mut reply = v1::UndoRowsReply::default();
+        for some in request.rows.chunks(to.rows_at_once()) {
+            let work = join_all(some.iter().map(|it| self.undo_row(to, it, plan_only)));
+            for outcome in work.await {
+                let outcome = match plan_only {
+                    true => outcome?,
+                    false => outcome.map_err(partly_applied)?,
+                };
+                reply.outcomes.push(outcome.into());
+            }
+        }
+        Ok(reply)
+    }
+
+    async fn undo_row(
+        &self,
+        to: &Destination,
+        archived: &v1::ArchivedRow,
+        plan_only: bool,
+    ) -> Result<UndoOutcome, Failure> {
+        let (row, now) = (self.archived_row(to, archived)?, self.hlc());
+        let after = to.decode(&row, &archived.window_end_state)?;
+        let mut before = None;
+        if !archived.state.is_empty() {
+            let state = to.decode(&row, &archived.state)?;
+            if state.is_found(now) {
+                before = self.unless_erased(to, archived, state).await?;
+                if before.is_none() && !after.is_found(now) {
+                    return Ok(UndoOutcome::Erased);
+                }
+            }
+        }
+        let before = before.as_ref();
+        let get = Command::Get(row.clone());
+        let read = match &after {
+            State::Distinct(_) => return Ok(UndoOutcome::Irreversible),
+            State::Quota(_) => Request {
+                max_staleness: Some(QUOTA_STALENESS),
+                ..plain(get, Level::Eventual, 0, to.deadline)
+            },
+            _ => plain(get, Level::Strong, 0, to.deadline),
+        };
+        let (found, etag) = match self.ask(read).await.map(|it| it.answer) {
+            Ok(Answer::Read { found, etag, .. }) => (found, etag),
+            Ok(_) => return Err(Failure::internal("a read returned no row")),
+            Err(failure) if failure.is(Reason::Overflow) => return Ok(UndoOutcome::Irreversible),
+            Err(failure) => return Err(failure),
+        };
+        if !is_unchanged_since(&after, &found, &etag, now) {
+            return Ok(match is_value_of(&found, before) {
+                true => UndoOutcome::Unchanged,
+                false => UndoOutcome::WrittenLater,
+            });
+        }
+        let outcome = match (before, &after) {
+            (None, _) if !after.is_found(now) => return Ok(UndoOutcome::Unchanged),
+            (_, State::Quota(_)) if is_value_of(&found, before) => {
+                return Ok(UndoOutcome::Unchanged);
+            }
+            // A quota cannot be deleted, so it returns to 0.
+            (Some(_), _) | (None, State::Quota(_)) => UndoOutcome::PutBack,
+            (None, _) => UndoOutcome::Removed,
+        };
+        if plan_only {
+            return Ok(outcome);
+        }
+        let Some(change) = to.restorer.revert(&after, before, etag.is_empty()) else {
+            return self.lower_quota(to, row, &after, before).await;
+        };
+        let written = change.stamp().map(|_| change.etag());
+        self.merge_restored(to, row.clone(), change).await?;
+        if matches!(after, State::Quota(_)) {
+            return Ok(outcome);
+        }
+        // A strong write under a reserved ballot would not see the merge. A strong read ends that reservation.
+        let get = plain(Command::Get(row), Level::Strong, 0, to.deadline);
+        Ok(match (self.ask(get).await?.answer, written) {
+            (Answer::Read { etag, .. }, Some(written)) if !etag.starts_with(&written) => {
+                UndoOutcome::WrittenLater
+            }
+            _ => outcome,
+        })
+    }
+
+    /// Takes what the window added. This is an ordinary write, so the quota does not go below zero.
+    async fn lower_quota(
+        &self,
+        to: &Destination,
+        row: Row,
+        after: &State,
+        before: Option<&State>,
+    ) -> Result<UndoOutcome, Failure> {
+        let (Ok(old), Ok(new)) = (before.map_or(Ok(0), State::total), after.total()) else {
+            return Ok(UndoOutcome::Irreversible);
+        };
+        let take = Command::Increment(row, old - new);
+        match self.ask(plain(take, Level::Eventual, 0, to.deadline)).await {
+            Ok(_) => Ok(UndoOutcome::PutBack),
+            Err(failure) if failure.is(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn archived_row(&self, to: &Destination, archived: &v1::ArchivedRow) -> Result<Row, Failure> {
+        let id = to.target.id;
+        if self.names().part_for(id, &archived.key) != id {
+            let message = "a key belongs to a different part of the keyspace than in the backup; \
+                           use a keyspace whose parts have the original prefixes";
+            return Err(Failure::invalid("rows", message));
+        }
+        let element = archived.element.as_deref();
+        to.target.any_row(&archived.key, &archived.sort, element)
+    }
+
+    async fn merge_restored(
+        &self,
+        to: &Destination,
+        row: Row,
+        change: State,
+    ) -> Result<(), Failure> {
+        let own = self.names().cluster();
+        let cluster = match &change {
+            // The core drops or restamps an old register of its own cluster if tombstones were collected since.
+            State::Register(_) => ClusterId(!own.0),
+            // The core would rename the strong writes of another cluster, which an undo must cancel under their own names.
+            _ => own,
+        };
+        self.merge_row(&to.policy, to.deadline, row, cluster, change)
+            .await
+    }
+
+    /// The state with its values encrypted for the destination, or `None` if their subject was erased.
+    async fn unless_erased(
+        &self,
+        to: &Destination,
+        archived: &v1::ArchivedRow,
+        state: State,
+    ) -> Result<Option<State>, Failure> {
+        let Some(source) = &to.encrypted_for else {
+            return Ok(Some(state));
+        };
+        let (id, subject) = (to.target.id, &archived.key[..]);
+        let values: Vec<Bytes> = if to.target.is_bundle() {
+            let bundle = Bundle::of(state.bytes());
+            let bundle = bundle.map_err(|error| Failure::invalid("rows", error.to_string()))?;
+            let mut writes = Vec::new();
+            for (sort, value) in bundle.registers() {
+                let name = (id, subject, &sort[..]);
+                let value = self.reencrypt(name, source, vec![value.clone()], to.deadline);
+                writes.push((sort.clone(), value.await?.pop()));
+            }
+            let bundle = bundle.written(&writes).ok_or_else(|| {
+                Failure::invalid("rows", "a bundle to restore exceeds the size limit")
+            })?;
+            bundle.stored().into_iter().collect()
+        } else {
+            let name = (id, subject, &archived.sort[..]);
+            self.reencrypt(name, source, state.values(), to.deadline)
+                .await?
+        };
+        Ok((!values.is_empty()).then(|| to.restorer.with_values(state, values)))
+    }
+}
