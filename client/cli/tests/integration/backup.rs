@@ -377,3 +377,52 @@ fn all_nodes_compare_their_rows() {
     let table = away.ok(&["repair", "status", "-o", "table"]);
     assert!(table.contains("shards compared"), "{table}");
 }
+
+#[test]
+fn backups_of_earlier_releases_restore_every_type() {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups");
+    let releases = files(releases.to_str().unwrap());
+    let releases: Vec<_> = releases.iter().filter(|it| it.is_dir()).collect();
+    assert!(!releases.is_empty());
+    for backup in releases {
+        let cluster = Cluster::start(Shape {
+            keyspaces: &[
+                ("locks", "register", "strong_only"),
+                ("register", "register", "strong_wins"),
+                ("counter", "counter", "strong_wins"),
+                ("quota", "quota", "strong_wins"),
+                ("set", "set", "strong_wins"),
+                ("map", "map", "strong_wins"),
+                ("multi", "multi", "strong_wins"),
+                ("distinct", "distinct", "strong_wins"),
+                ("bundle", "bundle", "strong_wins"),
+            ],
+            ..HOME
+        });
+        let backup = backup.to_str().unwrap();
+        assert_eq!(cluster.json(&["backup", "verify", backup])["whole"], true);
+        assert_eq!(cluster.json(&["backup", "restore", backup])["rows"], 13);
+        for (read, expected) in [
+            ("get register strong", "Oslo"),
+            ("get register eventual", "Lyon"),
+            ("get register deleted", ""),
+            ("get counter tea", "12"),
+            ("get quota seats", "7"),
+            ("members set cart", "salt tea"),
+            ("get map ada --field town", "Bonn"),
+            ("get map ada --field visits --type counter", "2"),
+            ("get multi note", "one two"),
+            ("get distinct page", "2"),
+            ("get bundle account cash", "90"),
+            ("get bundle account debt", "10"),
+        ] {
+            let arguments: Vec<&str> = ["kv"].into_iter().chain(read.split(' ')).collect();
+            let output = cluster.hansa(&arguments);
+            assert_eq!(code(&output), i32::from(expected.is_empty()), "{read}");
+            let shown = String::from_utf8(output.stdout).unwrap();
+            let mut words: Vec<&str> = shown.split_whitespace().collect();
+            words.sort_unstable();
+            assert_eq!(words.join(" "), expected, "{backup}: {read}");
+        }
+    }
+}
