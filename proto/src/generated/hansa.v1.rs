@@ -3890,6 +3890,101 @@ pub struct LostWrites {
     #[prost(uint64, tag = "3")]
     pub to_ms: u64,
 }
+/// A request to read or replace the progress record of a restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreProgressRequest {
+    /// The name of the target keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The record that is expected, or empty if there is none yet. If the stored record differs, it is not replaced.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub previous: ::prost::bytes::Bytes,
+    /// The new record, or empty to only read. The first record is written only to a keyspace without rows.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next: ::prost::bytes::Bytes,
+}
+/// The reply to a successful RestoreProgress.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreProgressReply {
+    /// The stored record after the call. Empty if there is none.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub record: ::prost::bytes::Bytes,
+    /// Whether the keyspace has no record and contains rows or tombstones, so that it cannot be a target.
+    #[prost(bool, tag = "2")]
+    pub is_in_use: bool,
+}
+/// A row as it was in the past. Its states are in the internal format that ReadShard uses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchivedRow {
+    /// The partition key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key. May be empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sort: ::prost::bytes::Bytes,
+    /// The element of a set, or the encoded field of a map.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub element: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The state to restore. For UndoRows, it is empty if the row did not exist before the window.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub state: ::prost::bytes::Bytes,
+    /// For UndoRows only: the state at the end of the window.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub window_end_state: ::prost::bytes::Bytes,
+}
+/// A request to write rows as they were at some time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreRowsRequest {
+    /// The name of the target keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The name of the keyspace that the rows came from. Values that are encrypted per subject are bound to it.
+    #[prost(string, tag = "2")]
+    pub source_keyspace: ::prost::alloc::string::String,
+    /// The time of the rows, as Unix time in milliseconds. It must be the same in all requests of one restore.
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    /// At most 1000 rows, each of which holds a value.
+    #[prost(message, repeated, tag = "4")]
+    pub rows: ::prost::alloc::vec::Vec<ArchivedRow>,
+}
+/// The reply to a successful RestoreRows. The rows are durable in enough regions for every later strong
+/// operation to see them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRowsReply {
+    /// The number of rows that were written.
+    #[prost(uint32, tag = "1")]
+    pub restored: u32,
+    /// The number of rows that were left out because their subject was erased.
+    #[prost(uint32, tag = "2")]
+    pub erased: u32,
+}
+/// A request to undo the changes that were made to some rows within a time window.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndoRowsRequest {
+    /// The name of the keyspace.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The window starts after this Unix time in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub from_ms: u64,
+    /// The last millisecond of the window.
+    #[prost(uint64, tag = "3")]
+    pub to_ms: u64,
+    /// Reports the outcomes without writing.
+    #[prost(bool, tag = "4")]
+    pub plan_only: bool,
+    /// At most 1000 rows.
+    #[prost(message, repeated, tag = "5")]
+    pub rows: ::prost::alloc::vec::Vec<ArchivedRow>,
+}
+/// The reply to a successful UndoRows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoRowsReply {
+    /// One outcome for each row of the request, in order.
+    #[prost(enumeration = "UndoOutcome", repeated, tag = "1")]
+    pub outcomes: ::prost::alloc::vec::Vec<i32>,
+}
 /// The state of a node, which determines whether it votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4057,6 +4152,54 @@ impl RepairStart {
             "REPAIR_START_UNSPECIFIED" => Some(Self::Unspecified),
             "REPAIR_START_MEND" => Some(Self::Mend),
             "REPAIR_START_COMPARE" => Some(Self::Compare),
+            _ => None,
+        }
+    }
+}
+/// What UndoRows did with a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UndoOutcome {
+    Unspecified = 0,
+    /// The row was given its old value.
+    PutBack = 1,
+    /// The row was removed, because it had no value before the window.
+    Removed = 2,
+    /// The row already has its old value.
+    Unchanged = 3,
+    /// The row was left alone, because it was written after the window.
+    WrittenLater = 4,
+    /// The row was left alone, because its old value belongs to an erased subject.
+    Erased = 5,
+    /// The row was left alone, because it is a distinct count, or its total has overflowed.
+    Irreversible = 6,
+}
+impl UndoOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "UNDO_OUTCOME_UNSPECIFIED",
+            Self::PutBack => "UNDO_OUTCOME_PUT_BACK",
+            Self::Removed => "UNDO_OUTCOME_REMOVED",
+            Self::Unchanged => "UNDO_OUTCOME_UNCHANGED",
+            Self::WrittenLater => "UNDO_OUTCOME_WRITTEN_LATER",
+            Self::Erased => "UNDO_OUTCOME_ERASED",
+            Self::Irreversible => "UNDO_OUTCOME_IRREVERSIBLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNDO_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "UNDO_OUTCOME_PUT_BACK" => Some(Self::PutBack),
+            "UNDO_OUTCOME_REMOVED" => Some(Self::Removed),
+            "UNDO_OUTCOME_UNCHANGED" => Some(Self::Unchanged),
+            "UNDO_OUTCOME_WRITTEN_LATER" => Some(Self::WrittenLater),
+            "UNDO_OUTCOME_ERASED" => Some(Self::Erased),
+            "UNDO_OUTCOME_IRREVERSIBLE" => Some(Self::Irreversible),
             _ => None,
         }
     }
@@ -4317,6 +4460,78 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "MergePage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads or replaces the record in which a restore to a time keeps its progress. The record is stored in the
+        /// target keyspace, and is hidden from clients. This call and the next two are idempotent, and require stored
+        /// format 3.
+        pub async fn restore_progress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgressReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/RestoreProgress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Admin", "RestoreProgress"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Writes rows, as they were at some time, to a new keyspace. Rows of erased subjects are left out.
+        pub async fn restore_rows(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRowsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreRowsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/RestoreRows",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Admin", "RestoreRows"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Puts rows back as they were before a time window. A write after the window is never lost, even if it races
+        /// with this call.
+        pub async fn undo_rows(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndoRowsRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndoRowsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/UndoRows");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "UndoRows"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the conflicts that this node has recorded, oldest first. A conflict is a register value that was
         /// overwritten by a concurrent write. A conflict has the same ID on every node that records it. Each node
         /// keeps conflicts for one week, up to about 64 MiB.
@@ -4539,6 +4754,36 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::MergePageRequest>,
         ) -> std::result::Result<tonic::Response<super::MergePageReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reads or replaces the record in which a restore to a time keeps its progress. The record is stored in the
+        /// target keyspace, and is hidden from clients. This call and the next two are idempotent, and require stored
+        /// format 3.
+        async fn restore_progress(
+            &self,
+            request: tonic::Request<super::RestoreProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgressReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Writes rows, as they were at some time, to a new keyspace. Rows of erased subjects are left out.
+        async fn restore_rows(
+            &self,
+            request: tonic::Request<super::RestoreRowsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreRowsReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Puts rows back as they were before a time window. A write after the window is never lost, even if it races
+        /// with this call.
+        async fn undo_rows(
+            &self,
+            request: tonic::Request<super::UndoRowsRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndoRowsReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the conflicts that this node has recorded, oldest first. A conflict is a register value that was
@@ -5010,6 +5255,137 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MergePageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/RestoreProgress" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreProgressSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RestoreProgressRequest>
+                    for RestoreProgressSvc<T> {
+                        type Response = super::RestoreProgressReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreProgressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restore_progress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreProgressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/RestoreRows" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreRowsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RestoreRowsRequest>
+                    for RestoreRowsSvc<T> {
+                        type Response = super::RestoreRowsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRowsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restore_rows(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreRowsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/UndoRows" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndoRowsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::UndoRowsRequest>
+                    for UndoRowsSvc<T> {
+                        type Response = super::UndoRowsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndoRowsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::undo_rows(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndoRowsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

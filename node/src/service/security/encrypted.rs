@@ -89,6 +89,14 @@ macro_rules! decrypt_row {
     }};
 }
 
+fn undecryptable() -> Failure {
+    Failure::refused(
+        Reason::Damaged,
+        "the stored value cannot be decrypted because it was not encrypted for this row; \
+         overwrite or delete the row",
+    )
+}
+
 fn unreachable(cause: Failure) -> Failure {
     match cause.is(Reason::Overloaded) {
         true => cause,
@@ -282,35 +290,60 @@ impl Edge {
         let Some(keys) = names.keys_of(id) else {
             return Ok(stored);
         };
-        let foreign = || {
-            Failure::refused(
-                Reason::Damaged,
-                "the stored value cannot be decrypted because it was not encrypted for this row; \
-                 overwrite or delete the row",
-            )
-        };
-        if !stored.iter().all(|it| is_encrypted(it)) {
-            return Err(foreign());
-        }
-        let row = self.key_row(keys, subject)?;
-        let mut key = self.local_key(&row, deadline).await.map_err(unreachable)?;
-        // A value may be here before its key. That it is erased only a majority can say.
-        if !key
-            .as_ref()
-            .is_some_and(|key| stored.iter().all(|it| key.is_of(it)))
-        {
-            key = self
-                .read_key(&row, Level::Strong, deadline)
-                .await
-                .map_err(unreachable)?;
-        }
-        let Some(key) = key else {
+        let Some(key) = self.key_to_read(keys, subject, &stored, deadline).await? else {
             return Ok(Vec::new());
         };
         let place = (names.keyspace_name(id), sort);
         let left = stored.iter().filter(|it| key.is_of(it));
-        left.map(|it| key.decrypt(place, it).ok_or_else(foreign))
+        left.map(|it| key.decrypt(place, it).ok_or_else(undecryptable))
             .collect()
+    }
+
+    /// Encrypts values that were stored in the keyspace `source` for the same row of another keyspace or part. Omits the values
+    /// that were erased.
+    pub(in crate::service) async fn reencrypt(
+        &self,
+        (id, subject, sort): SubjectRow<'_>,
+        source: &str,
+        stored: Vec<Bytes>,
+        deadline: Duration,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let names = self.names();
+        let Some(keys) = names.keys_of(id) else {
+            return Ok(stored);
+        };
+        let Some(key) = self.key_to_read(keys, subject, &stored, deadline).await? else {
+            return Ok(Vec::new());
+        };
+        let mut values = Vec::new();
+        for value in stored.iter().filter(|it| key.is_of(it)) {
+            let written = key.decrypt((source, sort), value);
+            let written = written.ok_or_else(undecryptable)?;
+            values.push(key.encrypt((names.keyspace_name(id), sort), &written));
+        }
+        Ok(values)
+    }
+
+    /// The subject's current key, or `None` if the subject was erased. A stored value that names another key was erased too.
+    async fn key_to_read(
+        &self,
+        keys: KeyspaceId,
+        subject: &[u8],
+        stored: &[Bytes],
+        deadline: Duration,
+    ) -> Result<Option<Arc<SubjectKey>>, Failure> {
+        if !stored.iter().all(|it| is_encrypted(it)) {
+            return Err(undecryptable());
+        }
+        let row = self.key_row(keys, subject)?;
+        let key = self.local_key(&row, deadline).await.map_err(unreachable)?;
+        if let Some(key) = key.filter(|key| stored.iter().all(|it| key.is_of(it))) {
+            return Ok(Some(key));
+        }
+        // A value may arrive before its key, so only a majority can confirm an erasure.
+        self.read_key(&row, Level::Strong, deadline)
+            .await
+            .map_err(unreachable)
     }
 
     /// The row of a subject's key.
