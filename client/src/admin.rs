@@ -4,6 +4,7 @@
 //! Start with [`Admin`]. Unlike a [`Client`](crate::Client), it does not fail over to other nodes. The source of the
 //! security calls is in `admin/security.rs`.
 
+mod restore;
 mod security;
 
 use std::time::Duration;
@@ -24,8 +25,14 @@ pub use hansa_proto::v1::{
     ConflictSide, ConflictsReply, ConflictsRequest, ConsumerSlice, ConsumerStatus, DataKey,
     Decider, DigestReply, DroppedKeyspace, EraseReply, EraseRequest, EraseStep, HotKey, KeysReply,
     KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus,
-    RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart, ResidencyReply,
-    Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove, TopologyReply,
+    ReadLogReply, RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart,
+    ResidencyReply, Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove,
+    TopologyReply,
+};
+
+pub use hansa_proto::v1::{
+    ArchivedRow, RestoreProgressReply, RestoreProgressRequest, RestoreRowsReply,
+    RestoreRowsRequest, UndoOutcome, UndoRowsReply, UndoRowsRequest,
 };
 
 use crate::dial::{Address, Certs};
@@ -373,6 +380,24 @@ impl Admin {
             time: self.time,
             whole: false,
         })
+    }
+
+    /// Reads the changes that were logged after a cursor, in the internal format of backups. An empty
+    /// cursor returns the current position. The call does not wait for changes.
+    ///
+    /// `hansa-sink` builds continuous backups from this call and [`Admin::read_shard`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the keyspace is unknown or the node does not respond in time. Fails with `NOT_HERE`
+    /// or `CURSOR_TOO_OLD` if this node cannot serve the cursor; try another node.
+    pub async fn read_log(&self, keyspace: &str, cursor: &str) -> Result<ReadLogReply, Error> {
+        let mut client = self.client.clone();
+        let request = v1::ReadLogRequest {
+            keyspace: keyspace.to_owned(),
+            cursor: cursor.to_owned(),
+        };
+        self.bounded(client.read_log(request), Applied::No).await
     }
 
     /// Merges a page from [`Admin::read_shard`] into a keyspace, and returns the number of rows in

@@ -40,6 +40,7 @@
 //! | `rows.rs` | Streams that start with the existing rows |
 //! | `gather.rs` | Combining the pages of several nodes |
 //! | `tail.rs` | Reading once for all readers at a node |
+//! | `replay.rs` | Unprocessed log entries for continuous backups, and their replay |
 
 mod chosen;
 mod cursor;
@@ -47,6 +48,7 @@ mod ends;
 mod gather;
 mod logs;
 mod repeats;
+mod replay;
 mod rows;
 mod tail;
 
@@ -71,6 +73,7 @@ use crate::version::{Ballot, Stamp};
 pub use cursor::{Cursor, CursorError};
 pub use ends::Ends;
 pub use gather::{join, meet};
+pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
 
 /// What a change says of its row.
@@ -245,6 +248,8 @@ struct ChangeReader<'a> {
     ended_by: Hlc,
     /// Bytes that may still be read or told.
     room: usize,
+    /// Whether changes are reported as they were logged.
+    is_log: bool,
 }
 
 /// Tells what has changed since a cursor, in about `room` bytes. `store` holds all that was written when `resolved` was taken. A cursor
@@ -260,6 +265,31 @@ pub fn read(
     ends: Option<&Ends>,
     room: usize,
 ) -> Result<Page, ChangesError> {
+    read_page(store, resolved, (cursor, filter), ends, room, false)
+}
+
+/// Like [`read`], but reports every change of every entry as it was logged. The value of each change in the page is an encoded
+/// [`LoggedChange`]. The cursor must not be reading rows.
+///
+/// # Errors
+/// The same as for [`read`].
+pub fn read_log(
+    store: &dyn Reader,
+    resolved: &Resolved,
+    from: (&Cursor, &Filter),
+    room: usize,
+) -> Result<Page, ChangesError> {
+    read_page(store, resolved, from, None, room, true)
+}
+
+fn read_page(
+    store: &dyn Reader,
+    resolved: &Resolved,
+    (cursor, filter): (&Cursor, &Filter),
+    ends: Option<&Ends>,
+    room: usize,
+    is_log: bool,
+) -> Result<Page, ChangesError> {
     let from = cursor.within(resolved);
     let mut reading = ChangeReader {
         store,
@@ -273,6 +303,7 @@ pub fn read(
         doubtful: Vec::new(),
         seen: Context::new(),
         room,
+        is_log,
     };
     let cut = ends.map_or(Ok(None), |it| reading.cut_for_ends(it))?;
     let cut = reading.tell_entries(cut)?.or(cut);
@@ -314,6 +345,7 @@ impl ChangeReader<'_> {
             let (told_before, mut told_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
                 match self.filter.passes(&change.row) {
+                    true if self.is_log => self.tell_logged(change, region, hlc)?,
                     true if self.resolved.is_strong => self.tell_chosen(change, region, hlc),
                     true => self.tell(change, region, hlc)?,
                     false => {}

@@ -1,89 +1,10 @@
-//! The cipher and the hash function for all encryption and hash chains outside TLS.
-//!
-//! The cipher is AES-256-GCM-SIV (RFC 8452). Reusing a nonce reveals only whether two messages are equal. Nonces can
-//! therefore be counters with a short random prefix, or be derived from a row's name.
+//! The cipher and the hash function for all encryption and hash chains outside TLS. The cipher is defined in
+//! [`hansa_backup::cipher`], because backups also use it.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
-use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
-
-/// Bytes of a nonce.
-pub const NONCE_BYTES: usize = 12;
-/// Bytes of the tag behind a ciphertext.
-pub const TAG_BYTES: usize = 16;
-
-/// The bytes of a key.
-pub type Secret = [u8; 32];
-
-/// Bytes that nobody can guess: `rand`'s generator is ChaCha, seeded by the system.
-pub fn fresh_secret() -> Secret {
-    rand::random()
-}
-
-/// A key, ready for use.
-pub struct Cipher(LessSafeKey);
-
-impl fmt::Debug for Cipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a key")
-    }
-}
-
-#[expect(
-    clippy::expect_used,
-    reason = "the library refuses only keys of another length, and texts of 64 GiB"
-)]
-impl Cipher {
-    /// That of these bytes.
-    pub fn new(secret: &Secret) -> Cipher {
-        let key = UnboundKey::new(&AES_256_GCM_SIV, secret).expect("a key of 32 bytes");
-        Cipher(LessSafeKey::new(key))
-    }
-
-    /// Appends the ciphertext of `plain` and its tag, which covers `place`, too: what says where the text belongs.
-    pub fn encrypt(&self, nonce: [u8; NONCE_BYTES], place: &[u8], plain: &[u8], out: &mut Vec<u8>) {
-        let begin = out.len();
-        out.reserve_exact(plain.len() + TAG_BYTES);
-        out.extend_from_slice(plain);
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        let tag = self
-            .0
-            .seal_in_place_separate_tag(nonce, Aad::from(place), &mut out[begin..]);
-        out.extend_from_slice(tag.expect("a text that fits into memory").as_ref());
-    }
-
-    /// What was encrypted; `None` under another key, in another place, or when anything was changed.
-    pub fn decrypt(
-        &self,
-        nonce: [u8; NONCE_BYTES],
-        place: &[u8],
-        encrypted: &[u8],
-    ) -> Option<Vec<u8>> {
-        let (nonce, mut text) = (Nonce::assume_unique_for_key(nonce), encrypted.to_vec());
-        let length = self
-            .0
-            .open_in_place(nonce, Aad::from(place), &mut text)
-            .ok()?
-            .len();
-        text.truncate(length);
-        Some(text)
-    }
-
-    /// Encrypts under a random nonce, which stands in front.
-    pub fn wrap(&self, place: &[u8], plain: &[u8]) -> Vec<u8> {
-        let nonce: [u8; NONCE_BYTES] = rand::random();
-        let mut out = nonce.to_vec();
-        self.encrypt(nonce, place, plain, &mut out);
-        out
-    }
-
-    /// Decrypts what has its nonce in front.
-    pub fn unwrap(&self, place: &[u8], wrapped: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, encrypted) = wrapped.split_first_chunk()?;
-        self.decrypt(*nonce, place, encrypted)
-    }
-}
+pub use hansa_backup::cipher::{Cipher, NONCE_BYTES, Secret, TAG_BYTES, fresh_secret};
 
 /// The SHA-256 of some bytes, as `sha256sum` prints it.
 pub fn sha256(bytes: &[u8]) -> String {
@@ -102,25 +23,4 @@ pub fn hex(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}");
         text
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_same_key_place_and_bytes_decrypt() {
-        let cipher = Cipher::new(&fresh_secret());
-        let wrapped = cipher.wrap(b"here", b"text");
-        assert_eq!(wrapped.len(), NONCE_BYTES + 4 + TAG_BYTES);
-        assert_eq!(cipher.unwrap(b"here", &wrapped).unwrap(), b"text");
-        assert_eq!(cipher.unwrap(b"there", &wrapped), None);
-        assert_eq!(Cipher::new(&fresh_secret()).unwrap(b"here", &wrapped), None);
-        for at in 0..wrapped.len() {
-            let mut changed = wrapped.clone();
-            changed[at] ^= 1;
-            assert_eq!(cipher.unwrap(b"here", &changed), None);
-            assert_eq!(cipher.unwrap(b"here", &wrapped[..at]), None);
-        }
-    }
 }

@@ -52,7 +52,7 @@ pub use crate::service::Edge;
 
 /// The format of backup pages.
 pub mod backup {
-    pub use crate::service::admin::backup::joined;
+    pub use hansa_backup::page::joined;
 }
 
 /// The handshake between nodes.

@@ -33,11 +33,12 @@ use crate::tool::output;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The crates, in the order in which they need each other.
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 8] = [
     "hansa-proto",
     "hansa-certs",
     "hansa-client",
     "hansa-consistency",
+    "hansa-backup",
     "hansa-node",
     "hansa-linkproxy",
     "hansa",

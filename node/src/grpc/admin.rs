@@ -136,6 +136,36 @@ impl Admin for NodeAdmin {
         ))
     }
 
+    async fn restore_progress(
+        &self,
+        request: Request<v1::RestoreProgressRequest>,
+    ) -> Result<Response<v1::RestoreProgressReply>, Status> {
+        let within = transport_deadline(request.metadata());
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let reply = self.edge.serve_restore_progress(&asker, request, within);
+        self.edge.answer(reply.await)
+    }
+
+    async fn restore_rows(
+        &self,
+        request: Request<v1::RestoreRowsRequest>,
+    ) -> Result<Response<v1::RestoreRowsReply>, Status> {
+        let within = transport_deadline(request.metadata());
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let reply = self.edge.serve_restore_rows(&asker, request, within);
+        self.edge.answer(reply.await)
+    }
+
+    async fn undo_rows(
+        &self,
+        request: Request<v1::UndoRowsRequest>,
+    ) -> Result<Response<v1::UndoRowsReply>, Status> {
+        let within = transport_deadline(request.metadata());
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let reply = self.edge.serve_undo_rows(&asker, request, within);
+        self.edge.answer(reply.await)
+    }
+
     type ReadShardStream = Pages;
 
     async fn read_shard(
@@ -145,6 +175,16 @@ impl Admin for NodeAdmin {
         let (asker, request) = (self.edge.asker(&request), request.into_inner());
         self.edge
             .answer(self.edge.serve_read_shard(&asker, request).await)
+    }
+
+    async fn read_log(
+        &self,
+        request: Request<v1::ReadLogRequest>,
+    ) -> Result<Response<v1::ReadLogReply>, Status> {
+        let within = transport_deadline(request.metadata());
+        let (asker, request) = (self.edge.asker(&request), request.into_inner());
+        let reply = self.edge.serve_read_log(&asker, request, within).await;
+        self.edge.answer(reply)
     }
 
     async fn merge_page(

@@ -38,6 +38,7 @@ fn newest_source() -> SystemTime {
         "client/src",
         "client/cli/src",
         "consistency/src",
+        "node/backup/src",
         "node/src",
         "proto/src",
         "proto/certs/src",

@@ -1,5 +1,6 @@
 //! Shards read and merged back in over the service.
 
+use hansa_backup::log::RowState;
 use hansa_proto::v1::admin_client::AdminClient;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -92,4 +93,41 @@ async fn shards_that_are_none_and_pages_that_no_node_made_are_refused() {
         let info = refused.get_details_error_info().unwrap();
         assert_eq!(info.metadata["applied"], "NO");
     }
+}
+
+#[tokio::test]
+async fn read_log_returns_each_increment_of_a_counter() {
+    let node = run(ALONE).await;
+    let mut kv = node.kv().await;
+    let mut admin = AdminClient::new(channel(node.clients).await);
+    let request = |cursor: &str| v1::ReadLogRequest {
+        keyspace: "stock".to_owned(),
+        cursor: cursor.to_owned(),
+    };
+    let mut reply = admin.read_log(request("")).await.unwrap().into_inner();
+    let started_ms = reply.through_ms;
+    for amount in [1, 10, 100] {
+        let increment = update("stock", b"tea", Change::Increment(amount));
+        kv.update(increment).await.unwrap();
+    }
+    let written_ms = node.edge.hlc().ms();
+    let mut changes = Vec::new();
+    let read = async {
+        while reply.through_ms < written_ms {
+            let next = admin.read_log(request(&reply.cursor)).await;
+            reply = next.unwrap().into_inner();
+            if let Some(page) = &reply.changes {
+                changes.extend(hansa_backup::log::changes(&page.page).unwrap().1);
+            }
+        }
+    };
+    let waited = tokio::time::timeout(Duration::from_secs(60), read).await;
+    waited.expect("the stable time passes the writes");
+    assert!(changes.iter().all(|it| it.logged.ms() > started_ms));
+    let (mut row, mut totals) = (RowState::from_change(&changes[0]), Vec::new());
+    for change in &changes {
+        row.apply(change);
+        totals.push(row.state().total().unwrap());
+    }
+    assert_eq!(totals, [1, 11, 111]);
 }

@@ -13,7 +13,7 @@ use crate::service::Edge;
 /// Every call that is not one of `Kv`: its path, its name in the audit log and over HTTP, and the verb that it needs at least.
 /// What does not stand here is refused. Calls about a keyspace, and those that may change something, ask once more.
 #[rustfmt::skip]
-pub(crate) const CALLS: [(&str, &str, Verb); 22] = [
+pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Admin/Status", "status", Verb::Status),
     ("/hansa.v1.Admin/Topology", "topology", Verb::Status),
     ("/hansa.v1.Admin/Conflicts", "conflicts", Verb::Status),
@@ -26,7 +26,11 @@ pub(crate) const CALLS: [(&str, &str, Verb); 22] = [
     ("/hansa.v1.Admin/SetDefaultLevel", "set_default_level", Verb::Operate),
     ("/hansa.v1.Admin/Drain", "drain", Verb::Operate),
     ("/hansa.v1.Admin/ReadShard", "read_shard", Verb::Backup),
+    ("/hansa.v1.Admin/ReadLog", "read_log", Verb::Backup),
     ("/hansa.v1.Admin/MergePage", "merge_page", Verb::Backup),
+    ("/hansa.v1.Admin/RestoreProgress", "restore_progress", Verb::Backup),
+    ("/hansa.v1.Admin/RestoreRows", "restore_rows", Verb::Backup),
+    ("/hansa.v1.Admin/UndoRows", "undo_rows", Verb::Backup),
     ("/hansa.v1.Cluster/Check", "check", Verb::Status),
     ("/hansa.v1.Cluster/ApplyTopology", "apply_topology", Verb::Access),
     (JOIN, "join", Verb::Access),
@@ -141,6 +145,6 @@ mod tests {
                     .map(|it| format!("/{}/{}", service.full_name(), it.name())),
             );
         }
-        assert_eq!(described, CALLS.map(|(path, ..)| path.to_owned()).into());
+        assert_eq!(described, CALLS.iter().map(|it| it.0.to_owned()).collect());
     }
 }

@@ -11,8 +11,10 @@
 //! 2. This file: reading and waiting on the local node.
 //! 3. `changes/gather.rs`: fetching from other nodes the shards that this node cannot serve.
 //! 4. `changes/stalled.rs`: detecting readers that do not advance.
+//! 5. `changes/log.rs`: `Admin.ReadLog`, which reads the same stream for continuous backups.
 
 mod gather;
+mod log;
 mod stalled;
 mod wire;
 
@@ -79,6 +81,8 @@ struct ChangesQuery {
     /// A row of the only partition key that is followed.
     key: Option<Row>,
     current_only: bool,
+    /// Whether the changes are wanted as they were logged.
+    is_log: bool,
     /// Until when it waits for a change; for this node to have what the cursor names; for anything.
     waits_until: Instant,
     covered_by: Instant,
@@ -235,7 +239,7 @@ impl Edge {
     }
 
     async fn look(&self, feed: &Arc<Feed>, wanted: &ChangesQuery) -> Result<FeedRead, Failure> {
-        let (newest, cached) = feed.look(wanted.start.cursor());
+        let (newest, cached) = feed.look(wanted.start.cursor().filter(|_| !wanted.is_log));
         let Some(tip) = newest else {
             return Ok(FeedRead::NoTip(Vec::new()));
         };
@@ -276,7 +280,7 @@ impl Edge {
         {
             return Ok(FeedRead::Behind(cursor, tip));
         }
-        let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor, filter.clone());
+        let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor, wanted);
         let page = timeout_at(wanted.deadline, page)
             .await
             .map_err(|_| late())??;
@@ -334,13 +338,19 @@ impl Edge {
         feed: Arc<Feed>,
         tip: Arc<Tip>,
         cursor: Cursor,
-        filter: Filter,
+        wanted: &ChangesQuery,
     ) -> Result<Page, Failure> {
+        let (filter, is_log) = (wanted.filter.clone(), wanted.is_log);
         let turn = Arc::clone(&self.streams.changes.reads)
             .acquire_owned()
             .await;
-        let read =
-            tokio::task::spawn_blocking(move || (feed.read(&tip, (&cursor, &filter)), turn).0);
+        let read = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            match is_log {
+                true => tip.read_log((&cursor, &filter)),
+                false => feed.read(&tip, (&cursor, &filter)),
+            }
+        });
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
             Ok(page) => Ok(page),
             Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest)),
@@ -376,6 +386,7 @@ impl ChangesQuery {
             filter,
             key: None,
             current_only: false,
+            is_log: false,
             waits_until: now + wait.min(most),
             covered_by: now + CHANGES_COVERED_WITHIN.min(most),
             deadline: now + budget,

@@ -16,15 +16,13 @@
 //! # Reading order
 //!
 //! 1. `args.rs`: the subcommands and their options.
-//! 2. `files.rs`: the directory layout, the file formats and the checksums.
+//! 2. `files.rs`: the files in the directory. The crate `hansa-backup` defines their format and encryption.
 //! 3. `shards.rs`: processing several shards concurrently.
 //! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
-//! 5. `encryption.rs`: optional encryption of pages.
-//! 6. `subjects.rs`: copying the keys of data subjects from another running cluster.
+//! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
 
 pub(crate) mod args;
 pub(crate) mod create;
-mod encryption;
 pub(crate) mod files;
 mod restore;
 mod shards;

@@ -1,11 +1,14 @@
+use hansa_backup::page::joined;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::port::Write;
 use hansa_consistency::register::strong_value::StrongValue;
 use hansa_consistency::session::Context;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
 use super::*;
+use crate::limits::PAGE_BYTES_MAX;
 use crate::settings::{Names, TOPOLOGY_EXAMPLE, TopologySettings};
 use crate::store::{Engine, Options, Store, open};
 
@@ -226,9 +229,9 @@ fn a_key_that_one_replica_has_erased_is_erased_in_joined_pages() {
         },
         None,
     );
-    let mut newer = BackupPageBuilder::of(HOME);
+    let mut newer = PageBuilder::new(HOME);
     newer.put(&rows[0].0.parts().unwrap(), &rows[0].1);
-    let newer = newer.finish(None, true);
+    let newer = newer.finish();
     for both in [[stale.clone(), newer.clone()], [newer, stale]] {
         let page = joined(&both).unwrap().remove(0);
         assert_eq!(rows_in("profiles", &page.page).unwrap().1, rows);

@@ -194,6 +194,7 @@ impl Edge {
         share: v1::PeerChangesRequest,
     ) -> Result<ServedPage, Failure> {
         let (asked, mut wanted) = self.changes_wanted(&share.request.unwrap_or_default(), None)?;
+        wanted.is_log = share.log;
         let shards = &mut wanted.filter.shards;
         shards.retain(|it| share.shards.contains(&it.index.into()));
         let Some(until) = share.until else {
@@ -226,7 +227,7 @@ impl Edge {
         };
         let room = (share.room as usize).min(PAGE_BYTES_MAX);
         let tip = tip.between(&cursor.times, &until.times, room);
-        let page = self.read_store(feed, tip.clone(), cursor, wanted.filter);
+        let page = self.read_store(feed, tip.clone(), cursor, &wanted);
         let mut page = page.await?;
         page.changes.retain(|it| it.current || !wanted.current_only);
         Ok(self.served(&asked, page, &tip))
@@ -430,6 +431,7 @@ impl Gathering<'_> {
             until: until.map(Context::to_record),
             until_stage: until.map_or(0, Context::stage),
             room: (PAGE_BYTES_MAX / self.shares.len()) as u32,
+            log: self.wanted.is_log,
         };
         let served = self.edge.ask_for_share(node, share, requested_stage).await;
         served.map_err(|it| (Some(node), it))

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use hansa_backup::encryption::{Key, wrapped};
+use hansa_backup::undecided::Accepted;
 use hansa_client::admin::ShardPage;
 use hansa_client::{Admin, Error};
 use hansa_node::provider::Provider;
@@ -14,9 +16,8 @@ use serde_json::json;
 use tokio::task::block_in_place;
 
 use super::args::CreateArgs;
-use super::encryption::{Key, wrapped};
 use super::files::{self, Keyspace, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard, Writer};
-use super::shards::{Accepted, Progress, each};
+use super::shards::{Progress, each};
 use super::size;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
@@ -113,18 +114,7 @@ pub(crate) fn wanted(
             odd.name
         )));
     }
-    let all = cluster.keyspaces.iter().map(|it| Keyspace {
-        name: it.name.clone(),
-        value_type: it.r#type.clone(),
-        shards: it.shards,
-        restricted_to: if it.restricted {
-            it.regions.clone()
-        } else {
-            Vec::new()
-        },
-        part_of: it.part_of.clone(),
-        encrypted_by: it.encrypted_by.clone(),
-    });
+    let all = cluster.keyspaces.iter().map(Keyspace::of);
     let is_left_out =
         |it: &Keyspace| it.value_type == KEYS_TYPE || (!without.is_empty() && it.is_among(without));
     all.filter(|it| it.is_among(names) && !is_left_out(it))
@@ -185,14 +175,9 @@ pub(crate) fn begin(
                      new directory";
                 return Err(refused(why.to_owned()));
             }
-            let plan = Plan {
-                id: rand::random(),
-                key: provider.map(wrapped).transpose().map_err(Failure::local)?,
-                cluster_id: cluster.id.clone(),
-                nodes: cluster.incarnations(),
-                keyspaces,
-                recovered,
-            };
+            let mut plan = Plan::new(cluster.id.clone(), cluster.incarnations(), keyspaces);
+            plan.key = provider.map(wrapped).transpose().map_err(Failure::local)?;
+            plan.recovered = recovered;
             files::write_text(directory, PLAN, plan.format(), &plan)
                 .map_err(|error| failed("write the plan file", error))?;
             plan
@@ -357,10 +342,8 @@ impl BackupJob {
 fn finish(work: &BackupJob) -> Result<Manifest, Failure> {
     let mut notes = work.notes.lock().unwrap_or_else(PoisonError::into_inner);
     notes.sort_by_key(|(at, _)| *at);
-    let manifest = Manifest {
-        plan: work.plan.clone(),
-        files: notes.drain(..).map(|(_, note)| note).collect(),
-    };
+    let notes = notes.drain(..).map(|(_, note)| note).collect();
+    let manifest = Manifest::new(work.plan.clone(), notes);
     let written = files::write_text(&work.directory, MANIFEST, work.plan.format(), &manifest);
     written.map_err(|error| {
         let name = work.directory.display();

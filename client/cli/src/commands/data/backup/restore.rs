@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use hansa_backup::encryption::Key;
 use hansa_client::admin::KeyspaceInfo;
 use serde_json::json;
 
 use super::args::RestoreArgs;
-use super::encryption::Key;
 use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::shards::{Progress, each, merge};
 use super::subjects::copy_keys;

@@ -1,11 +1,9 @@
 //! Processes several shards concurrently and reports the progress.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hansa_client::Applied;
-use hansa_client::admin::ShardPage;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
@@ -87,29 +85,6 @@ where
             _ = ticks.tick() => progress.show(&bar),
             () = interrupt.heard() => return Err(Failure::Interrupted(Applied::No, progress.what)),
         }
-    }
-}
-
-/// Of what replicas have accepted for a row, that of the highest ballot: only that one has seen all that was decided before.
-#[derive(Default)]
-pub(super) struct Accepted(BTreeMap<Vec<u8>, (Vec<u8>, ShardPage)>);
-
-impl Accepted {
-    /// Takes a page of an undecided row, and gives any other back.
-    pub(super) fn hold_back(&mut self, page: ShardPage) -> Option<ShardPage> {
-        let Some(undecided) = page.undecided.clone() else {
-            return Some(page);
-        };
-        let known = self.0.get(&undecided.row[..]);
-        if known.is_none_or(|(ballot, _)| ballot[..] < undecided.ballot[..]) {
-            self.0
-                .insert(undecided.row.into(), (undecided.ballot.into(), page));
-        }
-        None
-    }
-
-    pub(super) fn pages(self) -> impl Iterator<Item = ShardPage> {
-        self.0.into_values().map(|(_, page)| page)
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use hansa_backup::page::joined;
+use hansa_backup::undecided::Accepted;
 use hansa_client::admin::ShardPage;
-use hansa_node::grpc::backup::joined;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::args::RestoreArgs;
-use super::files::{Plan, StoredPage};
-use super::shards::{Accepted, merge};
+use super::files::Plan;
+use super::shards::merge;
 use crate::connect::context::find_token;
 use crate::connect::nodes::{ClusterInfo, FailoverRequest, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
@@ -116,16 +117,7 @@ async fn copy(
     }
     all.extend(accepted.pages());
     for it in joined_if_whole(&all).map_err(lacking)? {
-        merge(
-            taker,
-            keyspace,
-            StoredPage {
-                page: it.page.into(),
-                check: it.check,
-                rows: it.rows,
-            },
-        )
-        .await?;
+        merge(taker, keyspace, it.into()).await?;
     }
     Ok(())
 }

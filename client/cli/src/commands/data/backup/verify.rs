@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value as Json, json};
 
-use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader, Shard};
+use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader};
 use super::size;
 use crate::terminal::exit::{Code, Failure, told};
 use crate::terminal::output::Output;
@@ -18,8 +18,7 @@ pub(super) fn manifest(directory: &Path) -> Result<Manifest, Failure> {
     let refused = |why: String| Failure::local(format!("{name}: {why}"));
     let manifest: Option<Manifest> = files::read_text(directory, MANIFEST).map_err(refused)?;
     if let Some(manifest) = manifest {
-        let named = manifest.files.iter().map(|note| note.file.clone());
-        return match named.eq(manifest.plan.shards().iter().map(Shard::file)) {
+        return match manifest.lists_its_shards() {
             true => Ok(manifest),
             false => Err(refused(
                 "the backup is invalid: the files listed in its manifest do not match its shards"

@@ -1,3 +1,5 @@
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::*;
 
 const BACKUP: u64 = 0x0123_4567_89ab_cdef;
@@ -82,25 +84,14 @@ fn a_shard_of_another_backup_is_told_apart() {
 #[test]
 fn plan_and_manifest_are_whole_or_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let plan = Plan {
-        key: None,
-        id: u64::MAX,
-        cluster_id: "home".to_owned(),
-        nodes: [("only".to_owned(), 7)].into(),
-        keyspaces: vec![Keyspace {
-            name: "carts".to_owned(),
-            value_type: "set".to_owned(),
-            shards: 2,
-            ..Keyspace::default()
-        }],
-        recovered: false,
-    };
+    let mut carts = Keyspace::default();
+    (carts.name, carts.value_type, carts.shards) = ("carts".to_owned(), "set".to_owned(), 2);
+    let nodes = [("only".to_owned(), 7)].into();
+    let mut plan = Plan::new("home".to_owned(), nodes, vec![carts]);
+    plan.id = u64::MAX;
     let files = plan.shards().iter().map(Shard::file).collect::<Vec<_>>();
     assert_eq!(files, ["carts-0000.rows", "carts-0001.rows"]);
-    let manifest = Manifest {
-        plan,
-        files: vec![written(dir.path())],
-    };
+    let manifest = Manifest::new(plan, vec![written(dir.path())]);
     let read = || read_text::<Manifest>(dir.path(), MANIFEST);
     assert_eq!(read(), Ok(None));
     write_text(dir.path(), MANIFEST, manifest.plan.format(), &manifest).unwrap();

@@ -6,18 +6,22 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use hansa_client::admin::ShardPage;
-use hansa_node::cipher::{Cipher, fresh_secret};
-use hansa_node::provider::Provider;
+use hansa_proto::v1::ShardPage;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{Plan, StoredPage};
+use crate::cipher::{Cipher, fresh_secret};
+use crate::format::{Plan, StoredPage};
+use crate::provider::Provider;
 
 /// The key of a backup's pages, if they have one.
-pub(super) struct Key(Option<Cipher>);
+#[derive(Debug, Default)]
+pub struct Key(Option<Cipher>);
 
-/// A new key, for a plan.
-pub(super) fn wrapped(provider: &Provider) -> Result<String, String> {
+/// Creates a key, and returns it wrapped for a plan.
+///
+/// # Errors
+/// If the provider fails.
+pub fn wrapped(provider: &Provider) -> Result<String, String> {
     provider
         .wrap(&fresh_secret())
         .map(|it| BASE64.encode(it))
@@ -25,12 +29,21 @@ pub(super) fn wrapped(provider: &Provider) -> Result<String, String> {
 }
 
 impl Key {
-    /// That of a plan. `option` is what names the provider.
-    pub(super) fn of(
-        plan: &Plan,
-        provider: Option<&Provider>,
-        option: &str,
-    ) -> Result<Key, String> {
+    /// Unwraps a key that [`wrapped`] has returned.
+    ///
+    /// # Errors
+    /// If the provider fails or has another key.
+    pub fn unwrapped(key: &str, provider: &Provider) -> Result<Key, String> {
+        let wrapped = BASE64.decode(key).map_err(|it| it.to_string())?;
+        let secret = provider.unwrap(&wrapped).map_err(|it| it.to_string())?;
+        Ok(Key(Some(Cipher::new(&secret))))
+    }
+
+    /// Returns the key of a plan. Error messages say that `option` names the provider.
+    ///
+    /// # Errors
+    /// If the provider is missing, is not needed, fails or has another key.
+    pub fn of(plan: &Plan, provider: Option<&Provider>, option: &str) -> Result<Key, String> {
         match (&plan.key, provider) {
             (None, None) => Ok(Key(None)),
             (None, Some(_)) => Err(format!(
@@ -40,16 +53,12 @@ impl Key {
             (Some(_), None) => Err(format!(
                 "the backup in this directory is encrypted; specify its key provider with {option}"
             )),
-            (Some(key), Some(provider)) => {
-                let wrapped = BASE64.decode(key).map_err(|it| it.to_string())?;
-                let secret = provider.unwrap(&wrapped).map_err(|it| it.to_string())?;
-                Ok(Key(Some(Cipher::new(&secret))))
-            }
+            (Some(key), Some(provider)) => Key::unwrapped(key, provider),
         }
     }
 
-    /// A page as it is stored. One that was damaged on its way stays as it is, for the writer to refuse.
-    pub(super) fn encrypt(&self, file: &str, page: &ShardPage) -> ShardPage {
+    /// Returns a page as it is stored. A page that was damaged in transit is not changed, so that the encoder rejects it.
+    pub fn encrypt(&self, file: &str, page: &ShardPage) -> ShardPage {
         let mut stored = page.clone();
         if let Some(cipher) = self
             .0
@@ -62,8 +71,11 @@ impl Key {
         stored
     }
 
-    /// A page as its node made it.
-    pub(super) fn decrypt(&self, file: &str, stored: StoredPage) -> Result<StoredPage, String> {
+    /// Returns a page as the node encoded it.
+    ///
+    /// # Errors
+    /// If the page was encrypted with another key or for another file.
+    pub fn decrypt(&self, file: &str, stored: StoredPage) -> Result<StoredPage, String> {
         let Some(cipher) = &self.0 else {
             return Ok(stored);
         };

@@ -1,0 +1,266 @@
+//! Log entries for continuous backups, and their replay.
+//!
+//! An ordinary change of a counter or set contains the row's state at the time of the read, so it cannot rebuild an
+//! earlier state. [`read_log`](super::read_log) instead returns each delta as it was logged. The state of a row at a time
+//! is the merge of its deltas up to that time, with one exception.
+//!
+//! The exception is tombstone collection. After a tombstone is collected, the row's strong versions start again at 0, so
+//! the tombstone would hide later writes in a merge. Collection is not logged. Each [`LoggedChange`] therefore says up
+//! to when tombstones were collected before the write, and [`RowState`] drops such a tombstone.
+
+use bytes::Bytes;
+
+use super::{ChangeReader, Kind, RowChange};
+use crate::clock::Hlc;
+use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::key::{RegionId, RowParts};
+use crate::limits::DELETED_MS;
+use crate::port::{Damaged, Family};
+use crate::record::Change;
+use crate::request::Found;
+use crate::value::State;
+
+/// A write that is logged within this time after a row has ended cannot follow the collection of the row's tombstone. Half of the
+/// minimum age of a collected tombstone leaves ample room for differences between clocks.
+const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
+
+/// The change of one row in a log entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LoggedChange {
+    /// The row that changed.
+    pub row: RowParts,
+    /// The delta to merge into the row.
+    pub state: State,
+    /// The timestamp of the log entry.
+    pub logged: Hlc,
+    /// If the row was deleted or had expired by this time, its tombstone was collected before this change. [`Hlc::ZERO`] if no
+    /// tombstone of the row was collected.
+    pub forgotten: Hlc,
+}
+
+impl LoggedChange {
+    /// Creates a change from its fields.
+    pub fn new(row: RowParts, state: State, logged: Hlc, forgotten: Hlc) -> LoggedChange {
+        LoggedChange {
+            row,
+            state,
+            logged,
+            forgotten,
+        }
+    }
+}
+
+impl Encode for LoggedChange {
+    fn encode(&self, out: &mut Encoder) {
+        out.bytes(&self.row.partition);
+        out.bytes(&self.row.sort);
+        out.option(self.row.element.as_ref());
+        out.put(&self.state);
+        out.put(&self.logged);
+        out.put(&self.forgotten);
+    }
+    fn decode(input: &mut Decoder) -> Decoded<LoggedChange> {
+        Ok(LoggedChange {
+            row: RowParts {
+                partition: input.bytes("key")?,
+                sort: input.bytes("sort key")?,
+                element: input.option()?,
+            },
+            state: input.get()?,
+            logged: input.get()?,
+            forgotten: input.get()?,
+        })
+    }
+}
+
+impl ChangeReader<'_> {
+    /// Reports one change of an entry, with the encoded [`LoggedChange`] as its value.
+    pub(super) fn tell_logged(
+        &mut self,
+        change: &Change,
+        region: RegionId,
+        hlc: Hlc,
+    ) -> Result<(), Damaged> {
+        let row = change.row.parts().ok_or_else(|| Damaged {
+            family: Family::Log,
+            key: change.row.as_bytes().clone(),
+            what: "a log entry contains an invalid row key".to_owned(),
+        })?;
+        let earlier = Hlc::from_ms(hlc.ms().saturating_sub(CONCURRENT_WITHIN_MS));
+        let mut forgotten = self.resolved.retired.min(earlier);
+        // A write from a region that was cut off can lose to an old tombstone, which is then still stored.
+        if forgotten > Hlc::ZERO
+            && let Some(ended) = self.record(&change.row)?.and_then(|it| it.ends())
+            && ended <= forgotten
+        {
+            forgotten = Hlc::ZERO;
+        }
+        let logged = LoggedChange::new(row, change.state.clone(), hlc, forgotten);
+        self.changes.push(RowChange {
+            kind: Kind::Put,
+            row: change.row.clone(),
+            found: Found::Value(logged.to_record()),
+            etag: Bytes::new(),
+            current: true,
+            expires_at: Hlc::ZERO,
+            hlc,
+            region: Some(region),
+            logged: hlc,
+        });
+        Ok(())
+    }
+}
+
+/// The state of one row while its logged changes are replayed.
+///
+/// A full backup may already contain some of the replayed changes. The state is exact once the replay has passed the time at which
+/// the row was read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RowState {
+    state: State,
+    /// The time of the last change. For a row from a full backup, this is a lower bound.
+    changed: Hlc,
+    /// The state includes every entry up to this time.
+    replayed: Hlc,
+}
+
+impl RowState {
+    /// Starts with a row from a full backup that contains every entry up to the Unix time `started_ms`.
+    pub fn from_full_backup(state: State, started_ms: u64) -> RowState {
+        RowState {
+            changed: state.written_at(),
+            replayed: Hlc::from_ms(started_ms),
+            state,
+        }
+    }
+
+    /// Starts with the first change of a row that is not in the full backup.
+    pub fn from_change(change: &LoggedChange) -> RowState {
+        RowState {
+            state: change.state.clone(),
+            changed: change.logged,
+            replayed: change.logged,
+        }
+    }
+
+    /// Applies the row's next change, in timestamp order.
+    pub fn apply(&mut self, change: &LoggedChange) {
+        if self.was_collected_before(change) {
+            *self = RowState::from_change(change);
+        } else if self.state.merge(&change.state) {
+            self.changed = self.changed.max(change.logged);
+            self.replayed = self.replayed.max(change.logged);
+        }
+    }
+
+    fn was_collected_before(&self, change: &LoggedChange) -> bool {
+        let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
+        let ended = self.changed.max(self.state.expires_at());
+        // A removed element has no timestamp in a full backup, so it may be recent. An add that it has removed can be logged again.
+        let is_repeated_add = || {
+            matches!(&change.state, State::Element(it) if it.strong_add_before(self.replayed))
+                && !change.state.beyond(Some(&self.state))
+        };
+        ends && change.forgotten > Hlc::ZERO && ended <= change.forgotten && !is_repeated_add()
+    }
+
+    /// The row's state.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Returns the row's state.
+    pub fn into_state(self) -> State {
+        self.state
+    }
+}
+
+#[cfg(test)]
+crate::codec::round_trip::round_trip_tests!(LoggedChange);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::NodeId;
+    use crate::value::Element;
+    use crate::version::{Ballot, Dot, Origin, Stamp, Tag};
+
+    const ORIGIN: Origin = Origin {
+        node: NodeId(1),
+        incarnation: 1,
+    };
+
+    fn change(state: State, logged_ms: u64, forgotten_ms: u64) -> LoggedChange {
+        let row = RowParts {
+            partition: Bytes::from_static(b"key"),
+            sort: Bytes::new(),
+            element: None,
+        };
+        LoggedChange::new(
+            row,
+            state,
+            Hlc::from_ms(logged_ms),
+            Hlc::from_ms(forgotten_ms),
+        )
+    }
+
+    fn register(strong_version: u32, ms: u64, value: Option<&'static str>) -> State {
+        let stamp = Stamp {
+            strong_version,
+            hlc: Hlc::from_ms(ms),
+            tag: Tag::Entry(Dot {
+                origin: ORIGIN,
+                seq: ms,
+            }),
+        };
+        State::register(stamp, value.map(Bytes::from))
+    }
+
+    fn strong_add(version: u32, ms: u64) -> Element {
+        let ballot = Ballot {
+            n: Hlc::from_ms(ms).0,
+            origin: ORIGIN,
+        };
+        Element::strongly_added((version, ballot, 0))
+    }
+
+    #[test]
+    fn replay_drops_a_register_tombstone_only_after_its_collection() {
+        let tombstone = register(3, 1000, None);
+        let put = register(0, 900_000, Some("again"));
+        for start in [
+            RowState::from_change(&change(tombstone.clone(), 1000, 0)),
+            RowState::from_full_backup(tombstone.clone(), 5000),
+        ] {
+            for (forgotten_ms, expected) in [(0, &tombstone), (999, &tombstone), (1000, &put)] {
+                let mut row = start.clone();
+                row.apply(&change(put.clone(), 900_000, forgotten_ms));
+                assert_eq!(row.state(), expected, "{forgotten_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn replay_never_drops_a_live_value() {
+        let value = register(3, 1000, Some("strong"));
+        let mut row = RowState::from_full_backup(value.clone(), 5000);
+        row.apply(&change(
+            register(0, 900_000, Some("lost")),
+            900_000,
+            600_000,
+        ));
+        assert_eq!(row.into_state(), value);
+    }
+
+    #[test]
+    fn replay_tells_a_new_add_from_a_repeated_add() {
+        let old = strong_add(4, 899_990);
+        let mut row = RowState::from_full_backup(State::Element(old.remove_observed()), 900_000);
+        row.apply(&change(State::Element(old), 900_010, 600_000));
+        assert!(!row.state().present());
+        let new = strong_add(1, 1_800_000);
+        row.apply(&change(State::Element(new), 1_800_000, 1_000_000));
+        assert!(row.state().present());
+    }
+}

@@ -1,0 +1,21 @@
+//! The format of Hansa's backups. The node, the `hansa` command and `hansa-sink` share this crate.
+//!
+//! A *page* is a batch of rows, or of logged changes, that a node has encoded. A backup stores the pages of each shard in
+//! one file. This crate encodes and decodes those files, but leaves it to the caller to store them.
+//!
+//! # Reading order
+//!
+//! 1. [`page`]: pages of rows.
+//! 2. [`log`]: pages of logged changes, which a continuous backup stores between its full backups.
+//! 3. [`mod@format`]: the files of a backup and their checksums.
+//! 4. [`encryption`]: the optional encryption of pages.
+//! 5. [`provider`] and [`cipher`]: key providers and the cipher. A node also encrypts its store with them.
+//! 6. [`undecided`]: strong writes that replicas have accepted, when a shard is read from all of its replicas.
+
+pub mod cipher;
+pub mod encryption;
+pub mod format;
+pub mod log;
+pub mod page;
+pub mod provider;
+pub mod undecided;

@@ -1,0 +1,114 @@
+//! `Admin.ReadLog`: the stable change stream of a keyspace in the form that a continuous backup stores.
+//!
+//! The call shares its cursors and its read path with `Kv.Changes`. It returns each change as it was logged, so values that are
+//! encrypted per subject stay encrypted.
+
+use std::sync::Arc;
+
+use hansa_backup::log::LoggedChange;
+use hansa_consistency::changes::RowChange;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::request::Found;
+use hansa_proto::v1;
+use hansa_proto::v1::changes_request::From;
+
+use super::is_specific_to_node;
+use crate::access::Asker;
+use crate::failure::Failure;
+use crate::service::Edge;
+use crate::service::kv::TransportTimeout;
+use crate::wire::unix_ms;
+
+impl Edge {
+    /// Authorizes, audits and serves `Admin.ReadLog`.
+    pub(crate) async fn serve_read_log(
+        self: &Arc<Edge>,
+        asker: &Asker,
+        request: v1::ReadLogRequest,
+        within: TransportTimeout,
+    ) -> Result<v1::ReadLogReply, Failure> {
+        let id = self.may_back_up(asker, "read_log", &request.keyspace)?;
+        let reply = self.read_log(request, within).await?;
+        // A backup polls all the time, so only the calls that return data are recorded.
+        let Some(page) = &reply.changes else {
+            return Ok(reply);
+        };
+        let about = format!("{} changes", page.rows);
+        self.recorded(asker, "read_log", Some(id), about, async { Ok(reply) })
+            .await
+    }
+
+    async fn read_log(
+        &self,
+        request: v1::ReadLogRequest,
+        within: TransportTimeout,
+    ) -> Result<v1::ReadLogReply, Failure> {
+        let id = self.target(&request.keyspace)?.id;
+        if self.names().holds_keys(id) {
+            let message = "this keyspace holds the encryption keys of data subjects, which are \
+                           excluded from backups";
+            return Err(Failure::invalid("keyspace", message));
+        }
+        let request = v1::ChangesRequest {
+            keyspace: request.keyspace,
+            from: Some(request.cursor)
+                .filter(|it| !it.is_empty())
+                .map(From::Cursor),
+            options: Some(v1::RequestOptions {
+                level: v1::Level::Stable.into(),
+                ..v1::RequestOptions::default()
+            }),
+            ..v1::ChangesRequest::default()
+        };
+        let (asked, mut wanted) = self.changes_wanted(&request, within)?;
+        if wanted.start.reads_rows() {
+            let message =
+                "the cursor is reading the existing rows; use a cursor that ReadLog has returned";
+            return Err(Failure::invalid("cursor", message));
+        }
+        wanted.is_log = true;
+        // A node of an earlier version would ignore the request for logged changes, and return ordinary changes.
+        let may_gather = self.greeting().is_some_and(|it| it.writes_format_3());
+        let served = match self.read_here(&asked, wanted.clone()).await {
+            Err(failure) if may_gather && is_specific_to_node(&failure) => {
+                Box::pin(self.gather(&request, &asked, &wanted, failure)).await
+            }
+            served => served,
+        };
+        self.count_if_stalled(&asked, &wanted.start, &served);
+        let served = served?;
+        let (names, page) = (self.names(), &served.page);
+        let changes = page.changes.iter().map(logged_change);
+        let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
+        // The time of a region that no longer stores the keyspace stays at its last entry.
+        let times = page.cursor.times.iter();
+        let times = times.filter(|(region, _)| names.holders(id).contains(region));
+        let through = times.map(|(_, time)| time).min().unwrap_or_default();
+        let waits_for = served.waits_for.iter();
+        let lost = page.lost.iter().map(|(region, gap)| v1::LostWrites {
+            region: names.region_name(*region).to_owned(),
+            from_ms: gap.from.ms(),
+            to_ms: unix_ms(gap.to),
+        });
+        Ok(v1::ReadLogReply {
+            changes: (!changes.is_empty())
+                .then(|| hansa_backup::log::page(names.cluster(), changes)),
+            cursor: self.cursor_text(&asked, &page.cursor),
+            more: page.more,
+            // Further entries may follow within the same millisecond.
+            through_ms: through.ms().saturating_sub(1),
+            waits_for: waits_for
+                .map(|it| names.node_name(*it).to_owned())
+                .collect(),
+            lost: lost.collect(),
+        })
+    }
+}
+
+fn logged_change(change: &RowChange) -> Result<LoggedChange, Failure> {
+    let decoded = match &change.found {
+        Found::Value(record) => LoggedChange::from_record(record).ok(),
+        _ => None,
+    };
+    decoded.ok_or_else(|| Failure::internal("internal error: a logged change cannot be decoded"))
+}
