@@ -1,0 +1,312 @@
+//! `hansa-sink restore` and `hansa-sink undo`: bring back the rows of an earlier time from a continuous backup. See
+//! `docs/operate/point-in-time.md` for usage.
+//!
+//! Both commands compute each row's past state from the archive, and send only that state to the cluster. The nodes turn it into a
+//! change that can be merged any number of times (`consistency/src/value/restore.rs`).
+//!
+//! # Invariants
+//!
+//! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches.
+//! * A restore checks all files that it needs before it writes the first row.
+//! * A restore records its time in the target keyspace before it writes the first row, so a keyspace never mixes two times.
+//! * Sending a row again is harmless, so a command can be killed at any moment.
+//! * Values that are encrypted per subject are never decrypted here. The nodes leave out those of erased subjects.
+//!
+//! # Reading order
+//!
+//! 1. `time.rs` and `source.rs`: the arguments, and the keyspaces that they select.
+//! 2. `history.rs`: the past states of rows. `spool.rs` sorts their changes.
+//! 3. This file: the steps of a restore. `target.rs` creates the keyspace, `keys.rs` copies the keys of subjects, `record.rs` stores
+//!    the progress, and `copy.rs` writes the rows.
+//! 4. `undo.rs`: the undo command.
+//! 5. `calls.rs` and `progress.rs`: retries and progress reports.
+
+mod calls;
+mod copy;
+mod history;
+mod keys;
+mod progress;
+mod record;
+mod source;
+mod spool;
+mod target;
+mod time;
+mod undo;
+
+use std::collections::BTreeSet;
+
+use anyhow::Context as _;
+use hansa_client::admin::KeyspaceInfo;
+
+use self::calls::Caller;
+use self::keys::KeyOptions;
+use self::progress::row_count;
+use self::record::{Counts, Goal, Record, RecordStore};
+use self::source::{SourceOptions, check_location, settings_of};
+use self::time::{TimeArgument, describe, now_ms};
+pub(crate) use self::undo::{UndoOptions, undo};
+use crate::archive::{Archive, RestorePoint};
+use crate::clock::format_time;
+use crate::nodes::Nodes;
+
+/// Options of the restore command.
+#[derive(clap::Args)]
+#[command(after_help = "\
+The target keyspace is created with the settings of the original. If it exists, it must be empty. If the command is interrupted, \
+run it again: it resumes, and keeps the time that it understood first.
+
+A TIME is a local time such as 14:04 or \"2026-03-01 14:04:30\", RFC 3339 such as 2026-03-01T13:04:00Z, \"10m ago\", now, or latest \
+for the newest restorable time.
+
+Examples:
+  hansa-sink restore s3://backups/hansa orders --at 14:04 --into orders-1404 --endpoints db-1:7101
+  hansa-sink restore s3://backups/hansa orders --at latest --endpoints new-1:7101")]
+pub(crate) struct Options {
+    /// Restore the rows as they were at this time
+    #[arg(long, value_name = "TIME")]
+    at: TimeArgument,
+    /// Name of the target keyspace [default: the name in the backup, for a new cluster]
+    #[arg(long, value_name = "KEYSPACE", value_parser = keyspace_name)]
+    into: Option<String>,
+    /// Allow the rows of a restricted keyspace to be restored outside their original regions
+    #[arg(long)]
+    other_regions: bool,
+    #[command(flatten)]
+    keys: KeyOptions,
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+/// The name becomes part of a topology edit, so it is checked here.
+fn keyspace_name(text: &str) -> Result<String, &'static str> {
+    let is_allowed =
+        |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || b"-_.".contains(&it);
+    match !text.is_empty() && text.bytes().all(is_allowed) {
+        true => Ok(text.to_owned()),
+        false => Err("expected characters from a-z, 0-9, `-`, `_` and `.`"),
+    }
+}
+
+impl Options {
+    /// The name in the cluster of the archived keyspace, or of one of its parts.
+    fn target_of(&self, name: &str) -> String {
+        let keyspace = &self.source.keyspace;
+        target::renamed(name, keyspace, self.into.as_ref().unwrap_or(keyspace))
+    }
+
+    /// The settings for the target of this keyspace or part.
+    fn target_settings(&self, source: &KeyspaceInfo) -> KeyspaceInfo {
+        let mut settings = source.clone();
+        settings.name = self.target_of(&source.name);
+        if source.part_of == self.source.keyspace {
+            settings.part_of = self.target_of(&source.part_of);
+        } else {
+            // A part that is restored without its parent becomes an ordinary keyspace.
+            (settings.part_of, settings.prefix) = (String::new(), String::new());
+        }
+        settings
+    }
+}
+
+/// The restore of one keyspace or part.
+struct Job {
+    point: RestorePoint,
+    source: KeyspaceInfo,
+    target: String,
+    record: Record,
+    /// Whether an earlier command has written the record.
+    is_resumed: bool,
+}
+
+/// Reads the records of earlier commands, and decides on the time.
+async fn find_jobs(
+    options: &Options,
+    archive: &mut Archive,
+    nodes: &Nodes,
+) -> anyhow::Result<Vec<Job>> {
+    let (names, at) = (options.source.selected(archive)?, &options.at);
+    let mut earlier = Vec::new();
+    for name in &names {
+        let target = options.target_of(name);
+        let mut found = None;
+        if let Some(existing) = nodes.keyspace(&target) {
+            check_location(existing, nodes)?;
+            let mut store = RecordStore::new(Caller::new(nodes, &target)?, &target);
+            found = store.read().await?.map(|record| (store, record));
+        }
+        earlier.push(found);
+    }
+    let mut records = earlier.iter().flatten().map(|(_, record)| record);
+    let time_ms = match records.find(|it| it.requested == at.text) {
+        Some(record) => record.goal.time_ms,
+        None => {
+            let time = at.resolve(now_ms())?;
+            options.source.reach(archive, &names, time).await?
+        }
+    };
+    eprintln!("restoring `{}` to {}", names[0], describe(time_ms));
+    let mut jobs = Vec::new();
+    for (name, earlier) in names.iter().zip(earlier) {
+        let goal = Goal {
+            cluster_id: archive.catalog().cluster_id.clone(),
+            keyspace: name.clone(),
+            time_ms,
+        };
+        let is_resumed = earlier.is_some();
+        let record = match earlier {
+            Some((store, record)) => store.check_goal(&record, &goal).map(|()| record)?,
+            None => Record {
+                goal,
+                requested: at.text.clone(),
+                position: Vec::new(),
+                counts: Counts::default(),
+                is_complete: false,
+            },
+        };
+        let point = archive.point(name, time_ms)?;
+        jobs.push(Job {
+            source: settings_of(archive, &point, nodes)?,
+            point,
+            target: options.target_of(name),
+            record,
+            is_resumed,
+        });
+    }
+    Ok(jobs)
+}
+
+/// The keyspaces that the cluster needs. They include the parts that are not restored now, because parts cannot be added later.
+fn wanted_keyspaces(
+    options: &Options,
+    archive: &Archive,
+    nodes: &Nodes,
+    jobs: &[Job],
+) -> anyhow::Result<Vec<KeyspaceInfo>> {
+    let mut sources: Vec<KeyspaceInfo> = jobs.iter().map(|job| job.source.clone()).collect();
+    let (catalog, parent) = (archive.catalog(), &options.source.keyspace);
+    let mut known = Vec::new();
+    if nodes.cluster_id == catalog.cluster_id {
+        known.clone_from(&nodes.topology.keyspaces);
+    }
+    for chain in catalog.chains.iter().rev() {
+        known.push(chain.info()?);
+    }
+    for part in known.into_iter().filter(|it| it.part_of == *parent) {
+        if !sources.iter().any(|it| it.name == part.name) {
+            eprintln!(
+                "warning: part `{}` is not restored; restore it separately, with --into {}",
+                part.name,
+                options.target_of(&part.name)
+            );
+            sources.push(part);
+        }
+    }
+    let mut wanted: Vec<KeyspaceInfo> = sources
+        .iter()
+        .map(|it| options.target_settings(it))
+        .collect();
+    if nodes.keyspace(&options.target_of(parent)).is_some() {
+        wanted.clear();
+    }
+    Ok(wanted)
+}
+
+/// Checks everything that can be checked without writing a row, and creates the target keyspaces.
+async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)> {
+    let connection = &options.source.connection;
+    let mut archive = options.source.open().await?;
+    let mut nodes = Nodes::find(connection).await?;
+    let jobs = find_jobs(options, &mut archive, &nodes).await?;
+    let wanted = wanted_keyspaces(options, &archive, &nodes, &jobs)?;
+    target::creation(&wanted, &nodes)?;
+    for job in &jobs {
+        if !options.other_regions {
+            check_location(&job.source, &nodes)?;
+        }
+        if wanted.is_empty() {
+            check_target(options, job, &nodes)?;
+        }
+    }
+    let unfinished = jobs.iter().filter(|job| !job.record.is_complete);
+    let keys: BTreeSet<&String> = unfinished.map(|job| &job.source.encrypted_by).collect();
+    for keyspace in keys.into_iter().filter(|it| !it.is_empty()) {
+        let backup_of = &archive.catalog().cluster_id;
+        let provided = options
+            .keys
+            .provide(keyspace, backup_of, connection, &nodes);
+        provided.await?;
+    }
+    for job in jobs.iter().filter(|job| !job.is_resumed) {
+        eprintln!("{}: checking the backup's files", job.source.name);
+        archive.check(&job.point, job.point.time_ms).await?;
+    }
+    target::create(&wanted, connection, &mut nodes).await?;
+    for job in &jobs {
+        check_target(options, job, &nodes)?;
+    }
+    Ok((archive, nodes, jobs))
+}
+
+fn check_target(options: &Options, job: &Job, nodes: &Nodes) -> anyhow::Result<()> {
+    let existing = nodes.keyspace(&job.target).with_context(|| {
+        format!(
+            "the target keyspace has no part `{}`; use --into to name a new keyspace, or skip the \
+             part with --without {}",
+            job.target, job.source.name
+        )
+    })?;
+    target::check_existing(&job.source, existing, options.other_regions)
+}
+
+async fn finish(
+    options: &Options,
+    archive: &Archive,
+    nodes: &Nodes,
+    job: &mut Job,
+) -> anyhow::Result<()> {
+    let (target, record) = (&job.target, &mut job.record);
+    if record.is_complete {
+        eprintln!("{target}: an earlier command has already completed this restore");
+        return Ok(());
+    }
+    let mut store = RecordStore::new(Caller::new(nodes, target)?, target);
+    store.save(record).await?;
+    match job.is_resumed {
+        true => eprintln!("{target}: resuming after {} rows", record.counts.restored),
+        false => eprintln!("{target}: writing rows"),
+    }
+    let temporary = options.source.temporary_directory();
+    copy::copy_rows(archive, &job.point, &temporary, target, &mut store, record).await
+}
+
+pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    let prepared = prepare(&options).await;
+    let (archive, nodes, jobs) = prepared.context("this command restored no rows")?;
+    for mut job in jobs {
+        let finished = finish(&options, &archive, &nodes, &mut job).await;
+        finished.with_context(|| {
+            format!(
+                "the restore into `{}` is incomplete; run the same command again to resume it",
+                job.target
+            )
+        })?;
+        let Counts {
+            restored,
+            erased,
+            expired,
+        } = job.record.counts;
+        println!(
+            "restored {} of `{}` as of {} into `{}`",
+            row_count(restored),
+            job.source.name,
+            format_time(job.point.time_ms),
+            job.target
+        );
+        for (rows, why) in [(erased, "subject erased"), (expired, "expired since")] {
+            if rows > 0 {
+                println!("  left out: {} ({why})", row_count(rows));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,172 @@
+//! Reads the history of a keyspace row by row: each row's state in the full backup, and then its changes.
+//!
+//! The archive stores changes in the order of time, so they are first sorted by row. They are then merged with the shards of the
+//! full backup, which are already sorted.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::Path;
+
+use anyhow::Context as _;
+use hansa_backup::log::{LoggedChange, RowState};
+use hansa_client::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::key::{KeyspaceId, Row, RowParts};
+use hansa_consistency::value::State;
+
+use super::progress::Progress;
+use super::spool::{Sorted, Sorter};
+use crate::archive::{Archive, RestorePoint, RowReader};
+use crate::clock::format_time;
+
+/// The key by which rows are ordered. It starts with the shard.
+fn key_of(point: &RestorePoint, row: &RowParts) -> anyhow::Result<Row> {
+    let shards = u16::try_from(point.chain.keyspace.shards)?;
+    let element = row.element.as_deref();
+    let key = Row::new(KeyspaceId(0), shards, &row.partition, &row.sort, element);
+    key.context("the archive contains an invalid key")
+}
+
+/// Sorts the changes from the start of the full backup through `until_ms` for which `keep` returns true.
+pub(super) async fn sort_changes(
+    archive: &Archive,
+    point: &RestorePoint,
+    until_ms: u64,
+    temporary: &Path,
+    mut keep: impl FnMut(&Row, &LoggedChange) -> bool,
+) -> anyhow::Result<Sorted> {
+    let (mut pages, mut sorter) = (archive.changes(point, until_ms)?, Sorter::new(temporary));
+    let (mut progress, mut count) = (Progress::new(&point.chain.keyspace.name), 0);
+    while let Some((_, changes)) = pages.next().await? {
+        for change in &changes {
+            let key = key_of(point, &change.row)?;
+            if change.logged.ms() <= until_ms && keep(&key, change) {
+                sorter.add(key.as_bytes(), &change.to_record())?;
+            }
+        }
+        count += changes.len();
+        if let Some(last) = changes.last() {
+            let reached = last.logged.ms();
+            progress.show(|| format!("read {count} changes, up to {}", format_time(reached)));
+        }
+    }
+    sorter.finish()
+}
+
+/// One row, as of the changes that were applied to it so far.
+pub(super) struct PastRow {
+    pub(super) key: Row,
+    pub(super) name: RowParts,
+    state: Option<RowState>,
+}
+
+impl PastRow {
+    pub(super) fn state(&self) -> Option<&State> {
+        self.state.as_ref().map(RowState::state)
+    }
+
+    fn apply(&mut self, change: &LoggedChange) {
+        match &mut self.state {
+            Some(state) => state.apply(change),
+            None => self.state = Some(RowState::from_change(change)),
+        }
+    }
+}
+
+pub(super) struct History<'a> {
+    archive: &'a Archive,
+    point: &'a RestorePoint,
+    /// The shards of the full backup that were not opened yet.
+    shards: BTreeSet<u32>,
+    shard: Option<RowReader>,
+    page: VecDeque<PastRow>,
+    changes: Sorted,
+    /// The first change that was not applied, and the key of its row.
+    next_change: Option<(Bytes, LoggedChange)>,
+}
+
+impl<'a> History<'a> {
+    /// Reads only the given shards of the full backup. The states of rows in other shards are therefore incomplete.
+    pub(super) fn new(
+        archive: &'a Archive,
+        point: &'a RestorePoint,
+        shards: BTreeSet<u32>,
+        changes: Sorted,
+    ) -> anyhow::Result<History<'a>> {
+        let mut history = History {
+            archive,
+            point,
+            shards,
+            shard: None,
+            page: VecDeque::new(),
+            changes,
+            next_change: None,
+        };
+        history.read_change()?;
+        Ok(history)
+    }
+
+    fn read_change(&mut self) -> anyhow::Result<()> {
+        self.next_change = match self.changes.pop()? {
+            Some((key, _, change)) => Some((key, LoggedChange::from_record(&change)?)),
+            None => None,
+        };
+        Ok(())
+    }
+
+    /// Reads until the page has a row, or the full backup has ended.
+    async fn fill_page(&mut self) -> anyhow::Result<()> {
+        while self.page.is_empty() {
+            let Some(shard) = &mut self.shard else {
+                let Some(index) = self.shards.pop_first() else {
+                    return Ok(());
+                };
+                self.shard = Some(self.archive.rows(self.point, index).await?);
+                continue;
+            };
+            let Some((_, rows)) = shard.next().await? else {
+                self.shard = None;
+                continue;
+            };
+            let started_ms = self.point.full.started_ms;
+            for (name, state) in rows {
+                self.page.push_back(PastRow {
+                    key: key_of(self.point, &name)?,
+                    name,
+                    state: Some(RowState::from_full_backup(state, started_ms)),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next row, as of the time of the restore point. All changes of the previous row must have been applied.
+    pub(super) async fn next_row(&mut self) -> anyhow::Result<Option<PastRow>> {
+        self.fill_page().await?;
+        let saved = self.page.front().map(|row| row.key.as_bytes());
+        let mut row = match &self.next_change {
+            Some((key, change)) if saved.is_none_or(|saved| key < saved) => PastRow {
+                key: key_of(self.point, &change.row)?,
+                name: change.row.clone(),
+                state: None,
+            },
+            _ => match self.page.pop_front() {
+                Some(row) => row,
+                None => return Ok(None),
+            },
+        };
+        while self.apply_next(&mut row, self.point.time_ms)? {}
+        Ok(Some(row))
+    }
+
+    /// Applies the row's next change, and returns `false` if it has no more changes through `until_ms`.
+    pub(super) fn apply_next(&mut self, row: &mut PastRow, until_ms: u64) -> anyhow::Result<bool> {
+        match &self.next_change {
+            Some((key, change)) if key == row.key.as_bytes() && change.logged.ms() <= until_ms => {
+                row.apply(change);
+            }
+            _ => return Ok(false),
+        }
+        self.read_change()?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,120 @@
+//! The record that a restore keeps in its target keyspace, so that it can be resumed from any machine.
+
+use anyhow::{Context as _, ensure};
+use hansa_client::Bytes;
+use hansa_client::admin::{RestoreProgressReply, RestoreProgressRequest};
+use serde::{Deserialize, Serialize};
+
+use super::calls::Caller;
+use crate::clock::format_time;
+
+/// The keyspace and time that are being restored.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(super) struct Goal {
+    pub(super) cluster_id: String,
+    pub(super) keyspace: String,
+    pub(super) time_ms: u64,
+}
+
+/// The numbers of rows that held a value at the restored time.
+#[derive(Serialize, Deserialize, Clone, Copy, Default, Debug)]
+pub(super) struct Counts {
+    pub(super) restored: u64,
+    pub(super) erased: u64,
+    pub(super) expired: u64,
+}
+
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub(super) struct Record {
+    pub(super) goal: Goal,
+    /// The time as the user wrote it. A command with the same text resumes at the same instant.
+    pub(super) requested: String,
+    /// All rows up to this key have been written. Empty at the start and at the end.
+    pub(super) position: Vec<u8>,
+    /// The rows up to the position.
+    pub(super) counts: Counts,
+    pub(super) is_complete: bool,
+}
+
+/// The record of one target keyspace.
+pub(super) struct RecordStore {
+    pub(super) caller: Caller,
+    keyspace: String,
+    /// The bytes that were last seen in the cluster.
+    stored: Bytes,
+}
+
+impl RecordStore {
+    pub(super) fn new(caller: Caller, keyspace: &str) -> RecordStore {
+        RecordStore {
+            caller,
+            keyspace: keyspace.to_owned(),
+            stored: Bytes::new(),
+        }
+    }
+
+    /// Returns `None` if the keyspace is empty. Fails if it has rows that no restore wrote.
+    pub(super) async fn read(&mut self) -> anyhow::Result<Option<Record>> {
+        self.exchange(Bytes::new()).await
+    }
+
+    /// Saves the record, unless another command has saved progress toward the same goal since the last call.
+    pub(super) async fn save(&mut self, record: &Record) -> anyhow::Result<()> {
+        let next = Bytes::from(serde_json::to_vec(record)?);
+        loop {
+            let stored = self.exchange(next.clone()).await?.with_context(|| {
+                format!(
+                    "keyspace `{}` was replaced during the restore",
+                    self.keyspace
+                )
+            })?;
+            self.check_goal(&stored, &record.goal)?;
+            if stored.is_complete || !record.is_complete {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fails if the record belongs to another restore.
+    pub(super) fn check_goal(&self, record: &Record, goal: &Goal) -> anyhow::Result<()> {
+        let (name, other) = (&self.keyspace, &record.goal);
+        let (state, advice) = match record.is_complete {
+            true => ("a", ""),
+            false => ("an unfinished", ", or pass that time to resume the restore"),
+        };
+        ensure!(
+            other == goal,
+            "keyspace `{name}` already holds {state} restore of `{}` of cluster `{}` to {}; use \
+             --into to name a new keyspace{advice}",
+            other.keyspace,
+            other.cluster_id,
+            format_time(other.time_ms)
+        );
+        Ok(())
+    }
+
+    async fn exchange(&mut self, next: Bytes) -> anyhow::Result<Option<Record>> {
+        let name = &self.keyspace;
+        let request = RestoreProgressRequest {
+            keyspace: name.clone(),
+            previous: self.stored.clone(),
+            next,
+        };
+        let reply = self.caller.call(request, |node, request| async move {
+            node.restore_progress(request).await
+        });
+        let RestoreProgressReply { record, is_in_use } = reply.await?;
+        ensure!(
+            !is_in_use,
+            "keyspace `{name}` already contains data; use --into to name a new keyspace, or use \
+             `hansa-sink undo` to put rows back in place"
+        );
+        self.stored = record;
+        if self.stored.is_empty() {
+            return Ok(None);
+        }
+        serde_json::from_slice(&self.stored).with_context(|| {
+            format!("keyspace `{name}` holds a restore by another version of hansa-sink")
+        })
+    }
+}

@@ -1,0 +1,167 @@
+//! The options and checks that `restore` and `undo` share: which keyspaces to read from the archive, and whether they may be read
+//! here.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use hansa_backup::provider::Provider;
+use hansa_client::admin::KeyspaceInfo;
+use tokio::time::{Instant, sleep};
+
+use crate::archive::{Archive, ArchiveLocation, RestorePoint};
+use crate::clock::format_time;
+use crate::connect::ConnectionOptions;
+use crate::nodes::Nodes;
+
+/// How often the archive is checked while waiting for the backup.
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// A backup that is further behind than this is not running, so a command does not wait for it.
+const LAG_MAX_MS: u64 = 300_000;
+
+/// The default directory for temporary files. Unlike `/tmp`, it is not normally held in memory.
+const LARGE_TEMPORARY_FILES: &str = "/var/tmp";
+
+#[derive(clap::Args)]
+pub(super) struct SourceOptions {
+    /// Location of the continuous backup: a directory, file:///DIR or s3://BUCKET/PREFIX
+    archive: ArchiveLocation,
+    /// Name of the keyspace in the backup; its parts are included
+    pub(super) keyspace: String,
+    /// Skip this part of the keyspace, for example because it must stay in other regions; may be repeated
+    #[arg(long, value_name = "PART")]
+    without: Vec<String>,
+    /// Key provider with which the backup was encrypted: file:PATH or command:PATH
+    #[arg(long, value_name = "PROVIDER")]
+    decrypt_with: Option<Provider>,
+    /// Wait up to this long for the backup to reach a recent time
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "90s")]
+    wait: Duration,
+    /// Sort the changes in this directory, which needs room for all changes since the full backup [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) connection: ConnectionOptions,
+}
+
+impl SourceOptions {
+    pub(super) fn temporary_directory(&self) -> PathBuf {
+        let is_chosen = env::var_os("TMPDIR").is_some();
+        let default = || match is_chosen || !Path::new(LARGE_TEMPORARY_FILES).is_dir() {
+            true => env::temp_dir(),
+            false => LARGE_TEMPORARY_FILES.into(),
+        };
+        self.temp_dir.clone().unwrap_or_else(default)
+    }
+
+    pub(super) async fn open(&self) -> anyhow::Result<Archive> {
+        let archive = Archive::open(&self.archive).await?;
+        archive.unlock(self.decrypt_with.as_ref())
+    }
+
+    /// The names of the keyspace and of its parts in the archive, except for the skipped parts.
+    pub(super) fn selected(&self, archive: &Archive) -> anyhow::Result<Vec<String>> {
+        let (catalog, name) = (archive.catalog(), &self.keyspace);
+        ensure!(
+            catalog.keyspaces().contains(&name.as_str()),
+            "the backup does not contain keyspace `{name}`; it contains: {}",
+            catalog.keyspaces().join(", ")
+        );
+        let keyspaces = catalog.chains.iter().map(|chain| &chain.keyspace);
+        let parts = keyspaces.filter(|it| it.part_of == *name);
+        let mut parts: BTreeSet<&String> = parts.map(|it| &it.name).collect();
+        for part in &self.without {
+            ensure!(
+                parts.remove(part),
+                "--without: the backup has no part `{part}` of keyspace `{name}`"
+            );
+        }
+        Ok([name].into_iter().chain(parts).cloned().collect())
+    }
+
+    /// Returns the time, which is the newest restorable time for `None`. If the backup of one of the keyspaces has almost reached the
+    /// time, this waits for it and opens the archive again.
+    pub(super) async fn reach(
+        &self,
+        archive: &mut Archive,
+        keyspaces: &[String],
+        time_ms: Option<u64>,
+    ) -> anyhow::Result<u64> {
+        let mut reached = newest(archive, keyspaces)?;
+        let time_ms = time_ms.unwrap_or(reached);
+        if time_ms <= reached || time_ms - reached > LAG_MAX_MS || self.wait.is_zero() {
+            return Ok(time_ms);
+        }
+        eprintln!(
+            "waiting for the backup, which has reached {}",
+            format_time(reached)
+        );
+        let began = Instant::now();
+        while reached < time_ms && began.elapsed() < self.wait {
+            sleep(POLL_EVERY).await;
+            reached = newest(&Archive::open(&self.archive).await?, keyspaces)?;
+        }
+        *archive = self.open().await?;
+        Ok(time_ms)
+    }
+}
+
+/// The newest time that the backups of all these keyspaces have reached.
+fn newest(archive: &Archive, keyspaces: &[String]) -> anyhow::Result<u64> {
+    let mut newest = u64::MAX;
+    for name in keyspaces {
+        let last = archive.catalog().ranges(name).pop().with_context(|| {
+            format!(
+                "keyspace `{name}` cannot be restored to any time, because its first full backup \
+                 is not complete; try again later"
+            )
+        })?;
+        newest = newest.min(*last.end());
+    }
+    Ok(newest)
+}
+
+/// The settings of an archived keyspace. If the cluster still has the keyspace, its settings count, because it may have been
+/// restricted since.
+pub(super) fn settings_of(
+    archive: &Archive,
+    point: &RestorePoint,
+    nodes: &Nodes,
+) -> anyhow::Result<KeyspaceInfo> {
+    let archived = point.chain.info()?;
+    let current = nodes.keyspace(&archived.name).filter(|current| {
+        // The name may now belong to another keyspace.
+        nodes.cluster_id == archive.catalog().cluster_id
+            && current.r#type == archived.r#type
+            && current.encrypted_by == archived.encrypted_by
+            && current.part_of == archived.part_of
+            && (!archived.restricted || stays_within(current, &archived.regions))
+    });
+    Ok(current.cloned().unwrap_or(archived))
+}
+
+/// Whether a keyspace is restricted to these regions, or to some of them.
+pub(super) fn stays_within(keyspace: &KeyspaceInfo, regions: &[String]) -> bool {
+    keyspace.restricted && keyspace.regions.iter().all(|it| regions.contains(it))
+}
+
+/// Fails if this process would read the rows of a restricted keyspace outside its regions.
+pub(super) fn check_location(keyspace: &KeyspaceInfo, nodes: &Nodes) -> anyhow::Result<()> {
+    let name = &keyspace.name;
+    let is_here = nodes.near.iter().any(|it| keyspace.regions.contains(it));
+    let alternative = match keyspace.part_of.is_empty() {
+        true => String::new(),
+        false => format!(", or skip this part with --without {name}"),
+    };
+    ensure!(
+        !keyspace.restricted || is_here,
+        "keyspace `{name}` is restricted to {}, but this command runs in {}; run it in an allowed \
+         region with a local endpoint{alternative}",
+        keyspace.regions.join(", "),
+        nodes.near.join(", ")
+    );
+    Ok(())
+}
