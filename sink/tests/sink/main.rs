@@ -13,6 +13,7 @@ mod kafka;
 mod lake;
 mod receiver;
 mod refusals;
+mod restore;
 mod webhook;
 mod weed;
 mod world;
