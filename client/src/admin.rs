@@ -24,10 +24,10 @@ pub use hansa_proto::v1::{
     AccessReply, ApplyTopologyReply, ApplyTopologyRequest, AuditReply, AuditRequest, Conflict,
     ConflictSide, ConflictsReply, ConflictsRequest, ConsumerSlice, ConsumerStatus, DataKey,
     Decider, DigestReply, DroppedKeyspace, EraseReply, EraseRequest, EraseStep, HotKey, KeysReply,
-    KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, NodeInfo, PeerStatus,
-    ReadLogReply, RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow, RepairStart,
-    ResidencyReply, Rotate, ShardDigest, ShardPage, Standing, StatusReply, TopologyMove,
-    TopologyReply,
+    KeyspaceDigest, KeyspaceInfo, KeyspaceStatus, LinkDirection, LinkState, LostWrites, NodeInfo,
+    PeerStatus, ReadLogReply, RegionInfo, RegionTrip, RepairPair, RepairReply, RepairRow,
+    RepairStart, ResidencyReply, Rotate, ShardDigest, ShardPage, Standing, StatusReply,
+    TopologyMove, TopologyReply,
 };
 
 pub use hansa_proto::v1::{

@@ -1,7 +1,9 @@
 //! Reads the TOML configuration file, and validates it before any sink starts.
 //!
-//! This file handles the top level, including the connection settings. `config/sink.rs` handles each `[[sink]]` table.
+//! This file handles the top level, including the connection settings. `config/sink.rs` handles each `[[sink]]` table,
+//! and `config/backup.rs` each `[[backup]]` table.
 
+mod backup;
 mod sink;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +16,8 @@ use serde::Deserialize;
 use crate::connect::ConnectionOptions;
 use crate::file::read_text;
 use crate::follow::Source;
+use crate::health::{BackupGauges, Health};
+use backup::BackupTable;
 use sink::Sink;
 pub(crate) use sink::SinkKind;
 
@@ -38,6 +42,8 @@ struct File {
     metrics_listen: Option<String>,
     #[serde(default)]
     sink: Vec<Sink>,
+    #[serde(default)]
+    backup: Vec<BackupTable>,
 }
 
 impl Config {
@@ -54,8 +60,8 @@ impl Config {
             "`endpoints` is empty: add at least one node, in the form {{ REGION = \"URL\" }}"
         );
         ensure!(
-            !file.sink.is_empty(),
-            "the file defines no sinks: add a [[sink]] section"
+            !file.sink.is_empty() || !file.backup.is_empty(),
+            "the file defines no sinks: add a [[sink]] section or a [[backup]] section"
         );
         let (mut names, mut sinks) = (BTreeSet::new(), Vec::new());
         for sink in file.sink {
@@ -69,6 +75,26 @@ impl Config {
                 .work(&source)
                 .with_context(|| format!("sink {}", sink.name))?;
             sinks.push((source, work));
+        }
+        for backup in file.backup {
+            let name = &backup.name;
+            ensure!(
+                names.insert(name.clone()),
+                "two sinks are named {name}: rename one"
+            );
+            let settings = backup
+                .settings()
+                .with_context(|| format!("backup {name}"))?;
+            // A backup selects its keyspaces itself.
+            let source = Source {
+                name: name.clone(),
+                keyspace: String::new(),
+                key_prefix: String::new(),
+                health: Health::new(name),
+            };
+            // The alert on the backup's age must also fire if the backup never starts.
+            source.health.set_backup(BackupGauges::default());
+            sinks.push((source, SinkKind::Backup(settings)));
         }
         let metrics_listen = file.metrics_listen.map(|it| {
             it.parse::<SocketAddr>().ok().context(

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use hansa_client::{Certs, Client};
+use hansa_client::{Builder, Certs, Client};
 
 /// How the cluster is reached.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub(crate) struct ConnectionOptions {
     /// Connect to these nodes (comma-separated, each URL or REGION=URL)
     #[arg(long, env = "HANSA_ENDPOINTS", value_delimiter = ',', required = true)]
@@ -27,6 +27,10 @@ pub(crate) struct ConnectionOptions {
 
 impl ConnectionOptions {
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
+        Ok(self.builder()?.build().await?)
+    }
+
+    pub(crate) fn builder(&self) -> anyhow::Result<Builder> {
         let mut builder = Client::builder();
         for endpoint in &self.endpoints {
             builder = match endpoint.split_once('=') {
@@ -51,11 +55,17 @@ impl ConnectionOptions {
         if let Some(file) = &self.token_file {
             builder = builder.token_file(file);
         }
-        Ok(builder.build().await?)
+        Ok(builder)
+    }
+
+    /// The URLs of the endpoints, without their regions.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        let url = |it: &String| self.url(it.split_once('=').map_or(it.as_str(), |(_, url)| url));
+        self.endpoints.iter().map(url).collect()
     }
 
     /// An address without a scheme speaks TLS where there are certificates, as for `hansa`.
-    fn url(&self, address: &str) -> String {
+    pub(crate) fn url(&self, address: &str) -> String {
         let address = address.trim();
         match (address.contains("://"), &self.certs) {
             (true, _) => address.to_owned(),

@@ -100,6 +100,20 @@ struct Counters {
     waits: [u64; 2],
     failures: u64,
     delivered_at: Option<SystemTime>,
+    /// `None` unless the sink is a continuous backup.
+    backup: Option<BackupGauges>,
+}
+
+/// The state of a continuous backup. Times are Unix times in milliseconds, or 0 if there is no such time.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct BackupGauges {
+    pub(crate) is_writer: bool,
+    /// The newest and the oldest time to which every keyspace can be restored.
+    pub(crate) newest_ms: u64,
+    pub(crate) oldest_ms: u64,
+    /// Every keyspace has a full backup from this time or later.
+    pub(crate) full_ms: u64,
+    pub(crate) gaps: u64,
 }
 
 /// Returns whether a message may be logged now. If so, records the time.
@@ -141,6 +155,18 @@ impl Health {
         let mut inner = self.lock();
         (inner.state, inner.waits) = (state, Default::default());
         inner.counters.failures += u64::from(state == State::Failed);
+        if let Some(backup) = &mut inner.counters.backup {
+            backup.is_writer = false;
+        }
+    }
+
+    pub(crate) fn set_backup(&self, gauges: BackupGauges) {
+        self.lock().counters.backup = Some(gauges);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn backup(&self) -> BackupGauges {
+        self.lock().counters.backup.unwrap_or_default()
     }
 
     /// Writes a line to standard error, without throttling.

@@ -1,5 +1,5 @@
-//! `hansa-sink` delivers changes from Hansa to other systems, and imports Parquet files. It is an ordinary client of
-//! the cluster and is built in its own Cargo workspace. See `docs/build/sinks.md` for usage.
+//! `hansa-sink` delivers changes from Hansa to other systems, keeps continuous backups, and imports Parquet files. It is
+//! an ordinary client of the cluster and is built in its own Cargo workspace. See `docs/build/sinks.md` for usage.
 //!
 //! A *change* reports a new version of a row. A *cursor* is a position in the stream of changes. A *sink* reads the
 //! changes of one keyspace and delivers them to one destination. There are two families of sinks:
@@ -25,8 +25,13 @@
 //! 7. `lake/`: writes Delta tables.
 //! 8. `detect.rs`: raises alerts about frequent writes.
 //! 9. `import.rs`: the `import` command, which is independent of the sinks.
+//! 10. `archive.rs` and `capture.rs`: the files of a continuous backup, and the sink that writes them. `nodes.rs` finds the
+//!     nodes for it, and `store.rs` opens directories and buckets.
+//! 11. `restore.rs`: the `restore` and `undo` commands, which read a continuous backup.
 
+mod archive;
 mod backoff;
+mod capture;
 mod clock;
 mod config;
 mod connect;
@@ -39,6 +44,9 @@ mod import;
 mod kafka;
 mod lake;
 mod member;
+mod nodes;
+mod restore;
+mod store;
 mod supervise;
 mod webhook;
 
@@ -51,6 +59,7 @@ use clap::Parser;
 use hansa_client::Client;
 
 use config::{Config, SinkKind};
+use connect::ConnectionOptions;
 use follow::Source;
 use kafka::Kafka;
 use supervise::Ending;
@@ -58,7 +67,7 @@ use supervise::Ending;
 /// The exit code when every sink was told to stop: a supervisor should not start the program again.
 const ALL_STOPPED: u8 = 3;
 
-/// Deliver changes from Hansa to other systems, and import Parquet files
+/// Deliver changes from Hansa to other systems, keep continuous backups, and import Parquet files
 #[derive(Parser)]
 #[command(version)]
 enum Command {
@@ -67,6 +76,13 @@ enum Command {
         /// Path to the TOML file that defines the sinks
         file: PathBuf,
     },
+    /// Examine a continuous backup without contacting the cluster
+    #[command(subcommand)]
+    Backup(archive::inspect::Command),
+    /// Restore a keyspace to a time, into a new keyspace or a new cluster (safe to repeat)
+    Restore(Box<restore::Options>),
+    /// Put back the rows that changed within a time window
+    Undo(Box<restore::UndoOptions>),
     /// Import the rows of a Parquet file into a keyspace (safe to repeat)
     Import(Box<import::Options>),
 }
@@ -75,6 +91,9 @@ enum Command {
 async fn main() -> ExitCode {
     let outcome = match Command::parse() {
         Command::Run { file } => run(&file).await,
+        Command::Backup(command) => archive::inspect::run(command).await,
+        Command::Restore(options) => restore::run(*options).await.map(|()| ExitCode::SUCCESS),
+        Command::Undo(options) => restore::undo(*options).await.map(|()| ExitCode::SUCCESS),
         Command::Import(options) => import::run(*options).await.map(|()| ExitCode::SUCCESS),
     };
     match outcome {
@@ -98,12 +117,13 @@ async fn run(file: &Path) -> anyhow::Result<ExitCode> {
     if let Some(address) = config.metrics_listen {
         health::listen(address, Arc::clone(&healths)).await?;
     }
-    let sinks = Arc::new(config.sinks);
+    let (sinks, connection) = (Arc::new(config.sinks), config.connection);
     let start = |index: usize| {
         let (client, sinks) = (client.clone(), Arc::clone(&sinks));
+        let connection = connection.clone();
         async move {
             let (source, kind) = &sinks[index];
-            serve(&client, source, kind).await
+            serve(&client, &connection, source, kind).await
         }
     };
     Ok(match supervise::run(&healths, start).await {
@@ -113,9 +133,15 @@ async fn run(file: &Path) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs one sink until it fails or is stopped.
-async fn serve(client: &Client, source: &Source, kind: &SinkKind) -> anyhow::Result<()> {
+async fn serve(
+    client: &Client,
+    connection: &ConnectionOptions,
+    source: &Source,
+    kind: &SinkKind,
+) -> anyhow::Result<()> {
     match kind {
         SinkKind::Lake(lake) => lake::run(client, source, lake).await,
+        SinkKind::Backup(backup) => capture::run(connection, &source.health, backup).await,
         SinkKind::Detect(rule) => detect::run(client, source, rule).await,
         SinkKind::Webhook(membership, webhook) => {
             member::run(client, source, membership, Arc::clone(webhook)).await

@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use hansa_client::{ConsumerSpec, Start};
 use serde::Deserialize;
 
+use crate::capture::Backup;
 use crate::detect::AlertRule;
 use crate::follow::Source;
 use crate::health::Health;
@@ -61,6 +62,7 @@ pub(crate) enum SinkKind {
     Detect(AlertRule),
     Webhook(Membership, Arc<Webhook>),
     Kafka(Membership, Topic),
+    Backup(Backup),
 }
 
 #[derive(Deserialize)]
@@ -121,11 +123,7 @@ impl Sink {
     }
 
     pub(super) fn work(&self, source: &Source) -> anyhow::Result<SinkKind> {
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
-        ensure!(
-            !self.name.is_empty() && self.name.chars().all(is_plain),
-            "invalid `name`: use one or more letters, digits, `-` and `_`"
-        );
+        check_name(&self.name)?;
         let to = match (&self.to, &self.count, &self.alerts) {
             (Some(to), None, None) => to,
             (None, Some(count), Some(alerts)) => return self.rule(count, alerts),
@@ -283,10 +281,30 @@ impl Sink {
     }
 }
 
-fn time(setting: &str, text: &str, range: RangeInclusive<Duration>) -> anyhow::Result<Duration> {
+pub(super) fn check_name(name: &str) -> anyhow::Result<()> {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
+    ensure!(
+        !name.is_empty() && name.chars().all(is_plain),
+        "invalid `name`: use one or more letters, digits, `-` and `_`"
+    );
+    Ok(())
+}
+
+pub(super) fn time(
+    setting: &str,
+    text: &str,
+    range: RangeInclusive<Duration>,
+) -> anyhow::Result<Duration> {
     let [least, most] = [*range.start(), *range.end()].map(humantime::format_duration);
     let time = humantime::parse_duration(text).ok();
+    let example = if *range.end() < Duration::from_secs(60) {
+        "5s"
+    } else {
+        "1m"
+    };
     time.filter(|it| range.contains(it)).with_context(|| {
-        format!("`{setting}` is {text:?}: use a duration from {least} to {most}, such as \"1m\"")
+        format!(
+            "`{setting}` is {text:?}: use a duration from {least} to {most}, such as {example:?}"
+        )
     })
 }

@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::{Counters, Dependency, Health, State};
+use super::{BackupGauges, Counters, Dependency, Health, State};
 use crate::clock::milliseconds;
 
 /// The pause after a connection could not be accepted, which usually means that no file descriptor is free.
@@ -114,8 +114,13 @@ fn unlabeled(value: u64) -> Vec<Sample> {
     vec![(String::new(), value)]
 }
 
+/// Returns no sample for a sink that is not a continuous backup.
+fn of_backup(counters: Counters, value: fn(BackupGauges) -> u64) -> Vec<Sample> {
+    counters.backup.map(value).map_or_else(Vec::new, unlabeled)
+}
+
 /// A metric is a counter if its name ends in `_total`, and otherwise a gauge.
-const METRICS: [Metric; 6] = [
+const METRICS: [Metric; 11] = [
     Metric {
         name: "hansa_sink_state",
         help: "1 for the sink's current state, and 0 for the other states.",
@@ -158,6 +163,31 @@ const METRICS: [Metric; 6] = [
         samples: |_, counters| {
             unlabeled(counters.delivered_at.map_or(0, milliseconds).unsigned_abs() / 1000)
         },
+    },
+    Metric {
+        name: "hansa_sink_backup_writer",
+        help: "1 if this instance is writing the backup, and 0 if it is a standby.",
+        samples: |_, counters| of_backup(counters, |it| it.is_writer.into()),
+    },
+    Metric {
+        name: "hansa_sink_backup_newest_restorable_timestamp_seconds",
+        help: "The newest Unix time that every keyspace has reached, or 0 if a keyspace is not restorable.",
+        samples: |_, counters| of_backup(counters, |it| it.newest_ms / 1000),
+    },
+    Metric {
+        name: "hansa_sink_backup_oldest_restorable_timestamp_seconds",
+        help: "The oldest Unix time to which every restorable keyspace can be restored.",
+        samples: |_, counters| of_backup(counters, |it| it.oldest_ms / 1000),
+    },
+    Metric {
+        name: "hansa_sink_backup_last_full_timestamp_seconds",
+        help: "Every keyspace has a full backup from this Unix time or later.",
+        samples: |_, counters| of_backup(counters, |it| it.full_ms / 1000),
+    },
+    Metric {
+        name: "hansa_sink_backup_gaps",
+        help: "Periods that cannot be restored, summed over all keyspaces.",
+        samples: |_, counters| of_backup(counters, |it| it.gaps),
     },
 ];
 

@@ -1,0 +1,311 @@
+//! The catalog, which is the index of an archive. Every commit writes it completely. All times are Unix times in
+//! milliseconds on the cluster's clock.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use hansa_backup::encryption::Key;
+use hansa_backup::format::{Keyspace, TextFormat};
+use hansa_backup::provider::Provider;
+use hansa_client::admin::KeyspaceInfo;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+use crate::clock::format_time;
+
+/// The version of the catalog, the layout and the segments.
+const FORMAT: u32 = 1;
+
+const TEXT: TextFormat = TextFormat::new("archive", FORMAT);
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) struct Catalog {
+    /// A random number that identifies the archive.
+    pub(crate) id: u64,
+    pub(crate) sequence: u64,
+    /// The sequence number of the writer's first catalog.
+    pub(crate) term: u64,
+    /// A random number that tells apart two writers that compete for the same term.
+    pub(crate) writer: u64,
+    pub(crate) cluster_id: String,
+    /// If pages are encrypted, their key as the provider wrapped it.
+    pub(crate) key: Option<String>,
+    /// The ID of the next chain or full backup.
+    pub(crate) next_id: u64,
+    /// Oldest first.
+    pub(crate) chains: Vec<Chain>,
+}
+
+/// An unbroken stretch of one keyspace's changes.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug, Default)]
+pub(crate) struct Chain {
+    pub(crate) id: u64,
+    pub(crate) keyspace: Keyspace,
+    /// The keyspace's latest `KeyspaceInfo`, as protobuf in base64.
+    definition: String,
+    /// The position in the change stream after the last segment.
+    pub(crate) cursor: String,
+    /// The segments contain every change up to and including this time.
+    pub(crate) through_ms: u64,
+    /// The reason why the chain cannot be continued.
+    pub(crate) ended: Option<String>,
+    /// The chain has the segments `first_segment..next_segment`.
+    pub(crate) first_segment: u64,
+    pub(crate) next_segment: u64,
+    /// The terms that wrote those segments, oldest first.
+    pub(crate) terms: Vec<Term>,
+    /// Oldest first.
+    pub(crate) fulls: Vec<Full>,
+    /// The full backup that is being written. It ends with the term, so it is not stored.
+    #[serde(skip)]
+    pub(crate) unfinished: Option<Full>,
+    /// Full backups with a lower ID may contain writes that the cluster has lost, so another full backup is due.
+    pub(crate) outdated_before: u64,
+    pub(crate) lost_writes: Vec<LostWrites>,
+}
+
+/// A term wrote the segments from this index up to the first segment of the next term.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Term {
+    pub(crate) term: u64,
+    pub(crate) first_segment: u64,
+}
+
+/// A full backup of one keyspace.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug, Default)]
+pub(crate) struct Full {
+    pub(crate) id: u64,
+    pub(crate) term: u64,
+    /// The random ID in the backup's files.
+    pub(crate) plan_id: u64,
+    /// The time at which the backup was begun, for the schedule.
+    pub(crate) scheduled_ms: u64,
+    /// The backup contains every change up to this time.
+    pub(crate) started_ms: u64,
+    /// The backup contains no change after this time.
+    pub(crate) complete_ms: u64,
+    /// The first segment with changes that the backup may lack.
+    pub(crate) first_segment: u64,
+    pub(crate) rows: u64,
+    pub(crate) bytes: u64,
+}
+
+/// A period in which a region acknowledged writes that the cluster then lost.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub(crate) struct LostWrites {
+    pub(crate) region: String,
+    /// 0 if it is unknown.
+    pub(crate) from_ms: u64,
+    pub(crate) to_ms: u64,
+}
+
+/// The times after `from_ms` and before `to_ms`, which cannot be restored.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Gap {
+    pub(crate) from_ms: u64,
+    /// `None` until a later time can be restored.
+    pub(crate) to_ms: Option<u64>,
+    pub(crate) reason: String,
+}
+
+/// Everything that is needed to restore a keyspace to one time.
+#[derive(Clone, Debug)]
+pub(crate) struct RestorePoint {
+    pub(crate) chain: Chain,
+    pub(crate) full: Full,
+    pub(crate) time_ms: u64,
+}
+
+impl Catalog {
+    /// Creates the catalog of a new archive, before its first commit.
+    pub(crate) fn new(cluster_id: String, key: Option<String>) -> Catalog {
+        Catalog {
+            id: fastrand::u64(..),
+            sequence: 0,
+            term: 0,
+            writer: 0,
+            cluster_id,
+            key,
+            next_id: 1,
+            chains: Vec::new(),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> anyhow::Result<String> {
+        Ok(TEXT.encode(FORMAT, self)?)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> anyhow::Result<Catalog> {
+        TEXT.decode("catalog", bytes).map_err(anyhow::Error::msg)
+    }
+
+    /// Returns the key of the archive's pages. `setting` is the option or setting that names the provider.
+    pub(crate) fn unwrap_key(
+        &self,
+        provider: Option<&Provider>,
+        setting: &str,
+    ) -> anyhow::Result<Key> {
+        match (&self.key, provider) {
+            (None, None) => Ok(Key::default()),
+            (None, Some(_)) => bail!(
+                "the backup at this location is not encrypted: omit {setting}, or use another location"
+            ),
+            (Some(_), None) => bail!(
+                "the backup at this location is encrypted: specify its key provider with {setting}"
+            ),
+            (Some(key), Some(provider)) => {
+                Key::unwrapped(key, provider).map_err(anyhow::Error::msg)
+            }
+        }
+    }
+
+    pub(crate) fn take_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// The names of all keyspaces and parts, sorted.
+    pub(crate) fn keyspaces(&self) -> Vec<&str> {
+        let names = self.chains.iter().map(|it| it.keyspace.name.as_str());
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(crate) fn chains_of(&self, keyspace: &str) -> Vec<&Chain> {
+        self.chains
+            .iter()
+            .filter(|it| it.keyspace.name == keyspace)
+            .collect()
+    }
+
+    /// The times to which a keyspace can be restored, in ascending order.
+    pub(crate) fn ranges(&self, keyspace: &str) -> Vec<RangeInclusive<u64>> {
+        self.chains_of(keyspace)
+            .into_iter()
+            .filter_map(Chain::range)
+            .collect()
+    }
+
+    /// The gaps after the oldest restorable time of a keyspace, in ascending order.
+    pub(crate) fn gaps(&self, keyspace: &str) -> Vec<Gap> {
+        let mut gaps: Vec<Gap> = Vec::new();
+        for chain in self.chains_of(keyspace) {
+            let Some(range) = chain.range() else {
+                continue;
+            };
+            if let Some(gap) = gaps.last_mut() {
+                gap.to_ms = Some(*range.start());
+            }
+            gaps.extend(chain.ended.clone().map(|reason| Gap {
+                from_ms: *range.end(),
+                to_ms: None,
+                reason,
+            }));
+        }
+        gaps
+    }
+
+    pub(super) fn point(&self, keyspace: &str, time_ms: u64) -> anyhow::Result<RestorePoint> {
+        let chains = self.chains_of(keyspace);
+        if chains.is_empty() {
+            bail!(
+                "the backup does not contain keyspace `{keyspace}`: `hansa-sink backup list` shows its keyspaces"
+            );
+        }
+        for chain in chains
+            .into_iter()
+            .rev()
+            .filter(|it| time_ms <= it.through_ms)
+        {
+            if let Some(full) = chain.fulls.iter().rfind(|it| it.complete_ms <= time_ms) {
+                return Ok(RestorePoint {
+                    chain: chain.clone(),
+                    full: full.clone(),
+                    time_ms,
+                });
+            }
+        }
+        let problem = format!(
+            "keyspace `{keyspace}` cannot be restored to {}",
+            format_time(time_ms)
+        );
+        let gaps = self.gaps(keyspace);
+        let contains_time =
+            |it: &&Gap| it.from_ms < time_ms && it.to_ms.is_none_or(|to| time_ms < to);
+        if let Some(gap) = gaps.iter().find(contains_time) {
+            bail!("{problem}: the backup has a {gap}");
+        }
+        let ranges: Vec<String> = self.ranges(keyspace).iter().map(format_range).collect();
+        if ranges.is_empty() {
+            bail!(
+                "{problem}: the backup has not completed its first full backup and the changes during it"
+            );
+        }
+        bail!("{problem}: choose a time {}", ranges.join(", or "))
+    }
+}
+
+pub(super) fn format_range(range: &RangeInclusive<u64>) -> String {
+    format!(
+        "from {} to {}",
+        format_time(*range.start()),
+        format_time(*range.end())
+    )
+}
+
+impl std::fmt::Display for Gap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (from, reason) = (format_time(self.from_ms), &self.reason);
+        match self.to_ms.map(format_time) {
+            Some(to) => write!(f, "gap between {from} and {to}, because {reason}"),
+            None => write!(f, "gap after {from}, because {reason}"),
+        }
+    }
+}
+
+impl Chain {
+    /// Creates a chain that has no position yet.
+    pub(crate) fn new(id: u64) -> Chain {
+        Chain {
+            id,
+            ..Chain::default()
+        }
+    }
+
+    pub(crate) fn define(&mut self, info: &KeyspaceInfo) {
+        self.keyspace = Keyspace::of(info);
+        self.definition = BASE64.encode(info.encode_to_vec());
+    }
+
+    /// The keyspace's latest definition.
+    pub(crate) fn info(&self) -> anyhow::Result<KeyspaceInfo> {
+        let bytes = BASE64.decode(&self.definition).ok();
+        let info = bytes.and_then(|it| KeyspaceInfo::decode(it.as_slice()).ok());
+        info.context("the catalog contains an invalid keyspace definition")
+    }
+
+    /// The times that can be restored from this chain.
+    pub(crate) fn range(&self) -> Option<RangeInclusive<u64>> {
+        let oldest = self.fulls.iter().map(|it| it.complete_ms).min()?;
+        (oldest <= self.through_ms).then_some(oldest..=self.through_ms)
+    }
+
+    /// Appends a segment that this term has written.
+    pub(crate) fn add_segment(&mut self, term: u64) {
+        if self.terms.last().is_none_or(|it| it.term != term) {
+            self.terms.push(Term {
+                term,
+                first_segment: self.next_segment,
+            });
+        }
+        self.next_segment += 1;
+    }
+
+    /// The term that wrote one of the chain's segments.
+    pub(crate) fn term_of(&self, segment: u64) -> u64 {
+        let term = self.terms.iter().rfind(|it| it.first_segment <= segment);
+        term.map_or(0, |it| it.term)
+    }
+}

@@ -1,0 +1,250 @@
+//! `hansa-sink backup list` and `hansa-sink backup verify`, which examine an archive without a cluster or a key.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::ops::RangeInclusive;
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use hansa_backup::format::{MANIFEST, PLAN, Plan, TextFormat};
+use object_store::path::Path;
+use serde_json::{Value, json};
+
+use super::catalog::{Gap, LostWrites, format_range};
+use super::layout::{self, DataFile};
+use super::segment::Segment;
+use super::{Archive, ArchiveLocation, Catalog, Chain, Full, ShardReader};
+use crate::clock::format_time;
+use crate::store::is_outage;
+
+/// The exit code for an archive with damage or a gap. `hansa backup verify` uses the same code.
+const NOT_INTACT: u8 = 2;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    /// Show the times to which each keyspace can be restored
+    List(Options),
+    /// Read every file of the backup, and report damaged files and gaps (exit code 2)
+    Verify(Options),
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Location of the backup: a directory, file:///FOLDER or s3://BUCKET/PREFIX
+    location: ArchiveLocation,
+    /// Print one JSON object instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let (Command::List(options) | Command::Verify(options)) = &command;
+    let archive = Archive::open(&options.location).await?;
+    let (mut json, mut text) = (list_json(archive.catalog()), list_text(archive.catalog()));
+    let mut code = ExitCode::SUCCESS;
+    if matches!(command, Command::Verify(_)) {
+        let report = verify(&archive).await?;
+        if !report.is_intact() {
+            code = NOT_INTACT.into();
+        }
+        let damaged = report.damaged.iter();
+        let damaged = damaged.map(|(path, what)| json!({"file": path.to_string(), "what": what}));
+        json["damaged"] = damaged.collect();
+        json["files"] = report.files.into();
+        json["whole"] = report.is_intact().into();
+        text += &report.text();
+    }
+    if options.json {
+        text = format!("{json}\n");
+    }
+    std::io::stdout().write_all(text.as_bytes())?;
+    Ok(code)
+}
+
+fn period_json(from_ms: u64, to_ms: Option<u64>) -> Value {
+    json!({"from_ms": from_ms, "to_ms": to_ms, "from": format_time(from_ms), "to": to_ms.map(format_time)})
+}
+
+fn list_json(catalog: &Catalog) -> Value {
+    let range = |it: RangeInclusive<u64>| period_json(*it.start(), Some(*it.end()));
+    let gap = |it: Gap| {
+        let mut json = period_json(it.from_ms, it.to_ms);
+        json["reason"] = it.reason.into();
+        json
+    };
+    let lost = |it: &LostWrites| {
+        let mut json = period_json(it.from_ms, Some(it.to_ms));
+        json["region"] = it.region.as_str().into();
+        json
+    };
+    let mut keyspaces = Vec::new();
+    for name in catalog.keyspaces() {
+        let chains = catalog.chains_of(name);
+        let (mut fulls, mut lost_writes) = (Vec::new(), Vec::new());
+        for chain in &chains {
+            fulls.extend(chain.fulls.iter().map(|it| full_json(chain, it)));
+            lost_writes.extend(chain.lost_writes.iter().map(lost));
+        }
+        keyspaces.push(json!({
+            "name": name,
+            "type": chains.last().map(|it| &it.keyspace.value_type),
+            "restorable": catalog.ranges(name).into_iter().map(range).collect::<Value>(),
+            "gaps": catalog.gaps(name).into_iter().map(gap).collect::<Value>(),
+            "full_backups": fulls,
+            "lost_writes": lost_writes,
+        }));
+    }
+    json!({"cluster_id": catalog.cluster_id, "encrypted": catalog.key.is_some(), "keyspaces": keyspaces})
+}
+
+fn full_json(chain: &Chain, full: &Full) -> Value {
+    json!({
+        "directory": layout::full_directory(chain, full).to_string(),
+        "complete_ms": full.complete_ms,
+        "complete": format_time(full.complete_ms),
+        "rows": full.rows,
+        "bytes": full.bytes,
+    })
+}
+
+fn list_text(catalog: &Catalog) -> String {
+    let encrypted = if catalog.key.is_some() {
+        "encrypted"
+    } else {
+        "not encrypted"
+    };
+    let mut text = format!("backup of cluster {}, {encrypted}\n", catalog.cluster_id);
+    for name in catalog.keyspaces() {
+        let (chains, ranges) = (catalog.chains_of(name), catalog.ranges(name));
+        let mut lines: Vec<String> = ranges
+            .iter()
+            .map(|it| format!("restorable {}", format_range(it)))
+            .collect();
+        if ranges.is_empty() {
+            lines.push("not restorable yet".to_owned());
+        }
+        lines.extend(catalog.gaps(name).iter().map(Gap::to_string));
+        for lost in chains.iter().flat_map(|it| &it.lost_writes) {
+            let (region, to) = (&lost.region, format_time(lost.to_ms));
+            lines.push(format!(
+                "region {region} lost some writes that it acknowledged before {to}"
+            ));
+        }
+        let newest = chains
+            .iter()
+            .rev()
+            .find_map(|it| Some((*it, it.fulls.last()?)));
+        if let Some((chain, full)) = newest {
+            let (time, directory) = (
+                format_time(full.complete_ms),
+                layout::full_directory(chain, full),
+            );
+            lines.push(format!(
+                "newest full backup: {time}, {} rows, in {directory}",
+                full.rows
+            ));
+        }
+        let _ = writeln!(text, "{name}\n  {}", lines.join("\n  "));
+    }
+    text
+}
+
+/// The result of reading a whole archive.
+#[derive(Default, Debug)]
+pub(crate) struct Report {
+    files: u64,
+    gaps: usize,
+    /// Each damaged or missing file, and what is wrong with it.
+    pub(crate) damaged: Vec<(Path, String)>,
+}
+
+impl Report {
+    pub(crate) fn is_intact(&self) -> bool {
+        self.damaged.is_empty() && self.gaps == 0
+    }
+
+    /// Records the outcome of reading one file. An outage says nothing about the file, so it ends the verification.
+    fn add<T>(&mut self, path: Path, outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+        self.files += 1;
+        match outcome {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if is_outage(&error) => Err(error.context(path.to_string())),
+            Err(error) => {
+                self.damaged.push((path, format!("{error:#}")));
+                Ok(None)
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        for (path, what) in &self.damaged {
+            let _ = writeln!(text, "{path}: {what}");
+        }
+        let (files, damaged, gaps) = (self.files, self.damaged.len(), self.gaps);
+        let _ = match self.is_intact() {
+            true => writeln!(text, "intact: {files} files"),
+            false => writeln!(
+                text,
+                "not intact: {damaged} of {files} files are damaged or missing, gaps: {gaps}"
+            ),
+        };
+        text
+    }
+}
+
+pub(crate) async fn verify(archive: &Archive) -> anyhow::Result<Report> {
+    let (catalog, mut report) = (archive.catalog(), Report::default());
+    report.gaps = catalog
+        .keyspaces()
+        .into_iter()
+        .map(|it| catalog.gaps(it).len())
+        .sum();
+    for chain in &catalog.chains {
+        for full in &chain.fulls {
+            verify_full(archive, chain, full, &mut report).await?;
+        }
+        for index in chain.first_segment..chain.next_segment {
+            let path = layout::segment(chain, index, chain.term_of(index));
+            let segment = Segment::read(&archive.storage, catalog.id, &path).await;
+            report.add(path, segment)?;
+        }
+    }
+    // A running backup may have deleted expired files in the meantime.
+    if !report.damaged.is_empty()
+        && let Some(newest) = archive.storage.newest_catalog().await?
+    {
+        let is_needed =
+            |path: &Path| DataFile::parse(path.as_ref()).is_none_or(|it| it.is_referenced(&newest));
+        report.damaged.retain(|(path, _)| is_needed(path));
+    }
+    Ok(report)
+}
+
+async fn verify_full(
+    archive: &Archive,
+    chain: &Chain,
+    full: &Full,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let path = layout::full_file(chain, full, PLAN);
+    let plan = archive.storage.read_text(&path).await.and_then(|bytes| {
+        let plan = TextFormat::backup().decode::<Plan>(PLAN, &bytes);
+        let plan = plan.map_err(anyhow::Error::msg)?;
+        ensure!(
+            plan.id == full.plan_id,
+            "the file belongs to another backup"
+        );
+        Ok(())
+    });
+    report.add(path, plan)?;
+    let path = layout::full_file(chain, full, MANIFEST);
+    let manifest = archive.read_manifest(&path, full).await;
+    let notes = report.add(path, manifest)?.map(|it| it.files);
+    for note in notes.unwrap_or_default() {
+        let path = layout::full_file(chain, full, &note.file);
+        let shard = ShardReader::new(&archive.storage, path.clone(), &note, full.plan_id);
+        report.add(path, shard.check().await)?;
+    }
+    Ok(())
+}

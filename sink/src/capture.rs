@@ -1,0 +1,187 @@
+//! Continuous backup: writes scheduled full backups, and the changes in between, to an archive. `archive.rs` defines the
+//! archive and its terms.
+//!
+//! Any number of processes can run the same backup. One of them is the *writer*, and the others are *standbys*. The
+//! writer *commits* a new catalog in every interval. A standby takes over when the catalog stops changing.
+//!
+//! # Invariants
+//!
+//! * A commit creates the next catalog only if that file does not exist, so of two competing writers only one continues. Safety does
+//!   not depend on clocks or on the takeover delay.
+//! * The cursor and the segments up to it are committed together. A process that is killed leaves only unreferenced files.
+//! * A file is deleted only after a committed catalog has stopped referring to it.
+//!
+//! # Reading order
+//!
+//! 1. This file: the settings, and the switch between standby and writer.
+//! 2. `capture/cluster.rs`: the calls to the cluster.
+//! 3. `capture/lease.rs`: commits and takeover.
+//! 4. `capture/writer.rs`: the writer's loop, which schedules the tasks below and records their results.
+//! 5. `capture/changes.rs`: copying changes into a segment.
+//! 6. `capture/full.rs`: taking a full backup.
+//! 7. `capture/retention.rs`: deleting what the retention window does not need.
+
+mod changes;
+mod cluster;
+mod full;
+mod lease;
+mod retention;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hansa_backup::format::Keyspace;
+use hansa_backup::provider::Provider;
+use hansa_client::admin::KeyspaceInfo;
+use object_store::ObjectStoreExt as _;
+use object_store::path::Path;
+
+use crate::archive::storage::Storage;
+use crate::archive::{ArchiveLocation, Catalog};
+use crate::connect::ConnectionOptions;
+use crate::health::{BackupGauges, Dependency, Health};
+use crate::store::is_outage;
+use cluster::{Cluster, LiveCluster, Survey};
+use lease::Lease;
+use writer::Writer;
+
+/// The type of the keyspaces that hold the encryption keys of data subjects.
+const KEYS_TYPE: &str = "keys";
+
+/// The settings of one continuous backup.
+#[derive(Clone)]
+pub(crate) struct Backup {
+    pub(crate) location: ArchiveLocation,
+    /// The keyspaces to back up, with their parts. Empty for all keyspaces.
+    pub(crate) keyspaces: Vec<String>,
+    pub(crate) without: Vec<String>,
+    /// The interval between commits.
+    pub(crate) every: Duration,
+    pub(crate) full_every: Duration,
+    /// The retention window.
+    pub(crate) keep: Duration,
+    pub(crate) provider: Option<Provider>,
+}
+
+/// What all tasks of one backup share.
+struct Job<C> {
+    settings: Backup,
+    cluster: C,
+    storage: Storage,
+    health: Arc<Health>,
+}
+
+/// Runs a backup until it fails.
+pub(crate) async fn run(
+    connection: &ConnectionOptions,
+    health: &Arc<Health>,
+    settings: &Backup,
+) -> anyhow::Result<()> {
+    let job = Job {
+        settings: settings.clone(),
+        cluster: LiveCluster::new(connection.clone()),
+        storage: settings.location.create()?,
+        health: Arc::clone(health),
+    };
+    serve(Arc::new(job)).await
+}
+
+async fn serve<C: Cluster>(job: Arc<Job<C>>) -> anyhow::Result<()> {
+    loop {
+        let (lease, survey) = Lease::acquire(&job).await?;
+        job.health.log("this instance is now writing the backup");
+        Writer::new(Arc::clone(&job), lease, survey).run().await?;
+        job.health.log("another instance has taken over the backup");
+    }
+}
+
+/// The keyspaces that the settings select.
+#[derive(Default)]
+struct Selection {
+    readable: Vec<KeyspaceInfo>,
+    /// The names of the selected keyspaces that cannot be backed up, each with the reason.
+    blocked: Vec<(String, String)>,
+}
+
+impl Selection {
+    fn new(settings: &Backup, survey: &Survey) -> Selection {
+        let mut selection = Selection::default();
+        for name in &settings.keyspaces {
+            let reason = match survey.keyspaces.iter().find(|it| it.name == *name) {
+                None => "the cluster has no such keyspace: remove it from `keyspaces`",
+                Some(info) if info.r#type == KEYS_TYPE => {
+                    "it holds the encryption keys of data subjects, and a backup of those keys would make erasures \
+                     reversible: remove it from `keyspaces`"
+                }
+                Some(_) => continue,
+            };
+            selection.blocked.push((name.clone(), reason.to_owned()));
+        }
+        for info in survey.keyspaces.iter().filter(|it| it.r#type != KEYS_TYPE) {
+            let keyspace = Keyspace::of(info);
+            let is_excluded = !settings.without.is_empty() && keyspace.is_among(&settings.without);
+            if is_excluded || !keyspace.is_among(&settings.keyspaces) {
+                continue;
+            }
+            let homes = &keyspace.restricted_to;
+            if homes.is_empty() || survey.near.iter().any(|it| homes.contains(it)) {
+                selection.readable.push(info.clone());
+            } else {
+                let reason = format!(
+                    "it is restricted to {}, and this instance is not located there: back it up from an allowed region, \
+                     and add it to `without` here",
+                    homes.join(", ")
+                );
+                selection.blocked.push((keyspace.name, reason));
+            }
+        }
+        selection
+    }
+
+    fn names(&self) -> Vec<&str> {
+        let readable = self.readable.iter().map(|it| it.name.as_str());
+        readable
+            .chain(self.blocked.iter().map(|it| it.0.as_str()))
+            .collect()
+    }
+}
+
+impl<C> Job<C> {
+    /// Writes a file, and waits for as long as the store is unavailable. Every attempt sends the same bytes, so a delayed attempt
+    /// does no harm.
+    async fn put(&self, path: &Path, bytes: Bytes) -> anyhow::Result<()> {
+        let attempt = || self.try_put(path, bytes.clone());
+        self.health
+            .wait_out(Dependency::Destination, is_outage, attempt)
+            .await
+    }
+
+    async fn try_put(&self, path: &Path, bytes: Bytes) -> anyhow::Result<()> {
+        match self.storage.objects.put(path, bytes.into()).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(anyhow::Error::from(error).context(format!("cannot write {path}"))),
+        }
+    }
+
+    /// Updates the metrics from a committed catalog. Each time is that of the keyspace for which it is worst.
+    fn publish(&self, catalog: &Catalog, selection: &Selection, is_writer: bool) {
+        let names = selection.names();
+        let newest = |name: &&str| catalog.ranges(name).last().map_or(0, |it| *it.end());
+        let oldest = |name: &&str| catalog.ranges(name).first().map_or(0, |it| *it.start());
+        let full = |name: &&str| {
+            let fulls = catalog.chains_of(name).into_iter().flat_map(|it| &it.fulls);
+            fulls.map(|it| it.complete_ms).max().unwrap_or(0)
+        };
+        self.health.set_backup(BackupGauges {
+            is_writer,
+            newest_ms: names.iter().map(newest).min().unwrap_or(0),
+            oldest_ms: names.iter().map(oldest).max().unwrap_or(0),
+            full_ms: names.iter().map(full).min().unwrap_or(0),
+            gaps: names.iter().map(|it| catalog.gaps(it).len() as u64).sum(),
+        });
+    }
+}

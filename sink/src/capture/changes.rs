@@ -1,0 +1,98 @@
+//! Copies the next changes of one keyspace into a segment.
+
+use std::sync::Arc;
+
+use hansa_backup::encryption::Key;
+use object_store::path::Path;
+use tokio::time::Instant;
+
+use super::Job;
+use super::cluster::{Cluster, LogError};
+use crate::archive::catalog::LostWrites;
+use crate::archive::segment::{self, SEGMENT_BYTES};
+
+/// The position of a chain, and the place of its next segment.
+pub(super) struct Position {
+    pub(super) cursor: String,
+    pub(super) archive: u64,
+    pub(super) path: Path,
+    pub(super) key: Arc<Key>,
+}
+
+/// How far one call has read.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) cursor: String,
+    pub(super) through_ms: u64,
+    /// The number of changes in the segment. No segment was written if this is 0.
+    pub(super) changes: usize,
+    /// Whether the stream may have more changes already.
+    pub(super) more: bool,
+    pub(super) waits_for: Vec<String>,
+    pub(super) lost: Vec<LostWrites>,
+}
+
+/// Returns the position at which a new chain starts.
+pub(super) async fn begin<C: Cluster>(job: &Job<C>, keyspace: &str) -> Result<Batch, LogError> {
+    let reply = job.cluster.read_log(keyspace, "").await?;
+    Ok(Batch {
+        cursor: reply.cursor,
+        through_ms: reply.through_ms,
+        ..Batch::default()
+    })
+}
+
+/// Reads changes until the stream has no more or the segment is full, and stores them.
+///
+/// The outer error ends the term, because the segment may have been written, and a term writes each path only once.
+pub(super) async fn copy<C: Cluster>(
+    job: &Job<C>,
+    keyspace: &str,
+    position: Position,
+) -> anyhow::Result<Result<Batch, LogError>> {
+    let mut batch = Batch {
+        cursor: position.cursor,
+        ..Batch::default()
+    };
+    let (mut pages, mut bytes) = (Vec::new(), 0);
+    let deadline = Instant::now() + job.settings.every;
+    loop {
+        let reply = match job.cluster.read_log(keyspace, &batch.cursor).await {
+            Ok(reply) => reply,
+            // The earlier pages are kept. The next call reports the error if it persists.
+            Err(_) if batch.more => break,
+            Err(error) => return Ok(Err(error)),
+        };
+        batch.more = reply.more && reply.cursor != batch.cursor;
+        batch.cursor = reply.cursor;
+        batch.through_ms = batch.through_ms.max(reply.through_ms);
+        batch.waits_for = reply.waits_for;
+        for lost in reply.lost {
+            batch.lost.push(LostWrites {
+                region: lost.region,
+                from_ms: lost.from_ms,
+                to_ms: lost.to_ms,
+            });
+        }
+        if let Some(page) = reply.changes.filter(|it| it.rows > 0) {
+            batch.changes += page.rows as usize;
+            bytes += page.page.len();
+            pages.push(page);
+        }
+        if !batch.more || bytes >= SEGMENT_BYTES || Instant::now() >= deadline {
+            break;
+        }
+    }
+    if !pages.is_empty() {
+        let path = &position.path;
+        let file = segment::encode(
+            position.archive,
+            path,
+            &position.key,
+            batch.through_ms,
+            pages,
+        )?;
+        job.put(path, file).await?;
+    }
+    Ok(Ok(batch))
+}

@@ -1,0 +1,431 @@
+//! The loop of the process that writes the archive.
+//!
+//! In each interval, the writer starts one task per keyspace that copies its new changes, and commits the results. Full
+//! backups, surveys and sweeps are further tasks. Only the loop changes the catalog, so a slow task never delays a commit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_client::admin::KeyspaceInfo;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::changes::{self, Batch, Position};
+use super::cluster::{Cluster, LogError, Survey};
+use super::full::FullBackup;
+use super::lease::{Lease, check_cluster};
+use super::{Job, Selection, retention};
+use crate::archive::{Chain, Full, layout};
+use crate::backoff::Backoff;
+use crate::clock::format_time;
+use crate::health::Dependency;
+
+/// The number of keyspaces whose changes are copied at once. Each needs memory for one segment.
+const COPIES_AT_ONCE: usize = 8;
+
+/// The number of full backups that run at once. A large keyspace then does not delay all others.
+const FULLS_AT_ONCE: usize = 2;
+
+/// A chain ends after its cursor was rejected in this many intervals. The nodes with a longer history may be restarting.
+const REJECTIONS_MAX: u32 = 3;
+
+/// The pause after a failed sweep, which lists the whole archive.
+const SWEEP_RETRY: Duration = Duration::from_secs(600);
+
+/// What the writer knows about one keyspace besides the catalog.
+#[derive(Default)]
+struct Progress {
+    is_copying: bool,
+    /// Whether the last copy reached the end of the stream.
+    is_caught_up: bool,
+    rejections: u32,
+    /// The reason why the last copy did not advance.
+    trouble: Option<String>,
+    full_backoff: Backoff,
+    /// No full backup starts before this time.
+    full_retry_at: Option<Instant>,
+}
+
+/// The result of a task.
+enum Event {
+    Surveyed(anyhow::Result<Survey>),
+    Copied {
+        keyspace: Box<KeyspaceInfo>,
+        /// `None` if the task looked for the start of a new chain.
+        chain: Option<u64>,
+        outcome: anyhow::Result<Result<Batch, LogError>>,
+    },
+    FullEnded {
+        chain: u64,
+        outcome: anyhow::Result<Full>,
+    },
+    Swept(anyhow::Result<()>),
+}
+
+pub(super) struct Writer<C> {
+    job: Arc<Job<C>>,
+    lease: Lease,
+    /// These three fields come from the last survey.
+    clock_ms: u64,
+    has_quorum: bool,
+    selection: Selection,
+    survey_trouble: Option<String>,
+    progress: BTreeMap<String, Progress>,
+    tasks: JoinSet<Event>,
+    copies: Arc<Semaphore>,
+    is_surveying: bool,
+    is_sweeping: bool,
+    /// The time from which a sweep is due.
+    sweep_at: Option<Instant>,
+    /// Whether the cluster has served this writer since the last commit. Otherwise it does not commit, so that a standby takes over.
+    has_news: bool,
+}
+
+impl<C: Cluster> Writer<C> {
+    pub(super) fn new(job: Arc<Job<C>>, lease: Lease, survey: Survey) -> Writer<C> {
+        Writer {
+            selection: Selection::new(&job.settings, &survey),
+            clock_ms: survey.clock_ms,
+            has_quorum: survey.has_quorum,
+            job,
+            lease,
+            survey_trouble: None,
+            progress: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            copies: Arc::new(Semaphore::new(COPIES_AT_ONCE)),
+            is_surveying: false,
+            is_sweeping: false,
+            sweep_at: Some(Instant::now()),
+            has_news: false,
+        }
+    }
+
+    /// Writes the archive until another process takes over. Dropping the writer cancels its tasks.
+    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        let every = self.job.settings.every;
+        loop {
+            let began = Instant::now();
+            self.start_survey();
+            for keyspace in self.selection.readable.clone() {
+                self.start_copy(keyspace);
+            }
+            while self.is_copying() && self.handle_next(began + every / 2).await? {}
+            self.start_due_fulls();
+            if std::mem::take(&mut self.has_news) && !self.commit().await? {
+                return Ok(());
+            }
+            self.report_health();
+            while self.handle_next(began + every).await? {}
+        }
+    }
+
+    fn is_copying(&self) -> bool {
+        self.progress.values().any(|it| it.is_copying)
+    }
+
+    /// Handles the result of one task. Returns `false` if the deadline comes first.
+    async fn handle_next(&mut self, deadline: Instant) -> anyhow::Result<bool> {
+        let event = tokio::select! {
+            biased;
+            () = sleep_until(deadline) => return Ok(false),
+            Some(event) = self.tasks.join_next() => event?,
+        };
+        match event {
+            Event::Surveyed(outcome) => self.on_surveyed(outcome)?,
+            Event::Copied {
+                keyspace,
+                chain,
+                outcome,
+            } => self.on_copied(*keyspace, chain, outcome?),
+            Event::FullEnded { chain, outcome } => {
+                self.on_full_ended(chain, outcome);
+                self.start_due_fulls();
+            }
+            Event::Swept(outcome) => self.on_swept(outcome),
+        }
+        Ok(true)
+    }
+
+    async fn commit(&mut self) -> anyhow::Result<bool> {
+        let cutoff_ms = self
+            .clock_ms
+            .saturating_sub(self.job.settings.keep.as_millis() as u64);
+        if retention::expire(&mut self.lease.catalog, cutoff_ms, &self.selection.names()) {
+            self.sweep_at.get_or_insert_with(Instant::now);
+        }
+        if !self.lease.commit(&self.job).await? {
+            return Ok(false);
+        }
+        self.job.publish(&self.lease.catalog, &self.selection, true);
+        if !self.is_sweeping && self.sweep_at.is_some_and(|it| it <= Instant::now()) {
+            (self.is_sweeping, self.sweep_at) = (true, None);
+            let (storage, committed) = (self.job.storage.clone(), self.lease.catalog.clone());
+            self.tasks
+                .spawn(async move { Event::Swept(retention::sweep(&storage, &committed).await) });
+        }
+        Ok(true)
+    }
+
+    fn on_swept(&mut self, outcome: anyhow::Result<()>) {
+        self.is_sweeping = false;
+        if let Err(error) = outcome {
+            self.job
+                .health
+                .warn(&format!("cannot delete expired files: {error:#}"));
+            self.sweep_at = Some(Instant::now() + SWEEP_RETRY);
+        }
+    }
+
+    fn report_health(&self) {
+        let mut troubles: Vec<String> = self.survey_trouble.iter().cloned().collect();
+        for (name, reason) in &self.selection.blocked {
+            troubles.push(format!(
+                "keyspace `{name}` is not backed up because {reason}"
+            ));
+        }
+        for KeyspaceInfo { name, .. } in &self.selection.readable {
+            let trouble = self.progress.get(name).and_then(|it| it.trouble.as_ref());
+            troubles.extend(trouble.map(|it| format!("keyspace `{name}`: {it}")));
+        }
+        if self.selection.names().is_empty() {
+            troubles.push("no keyspace is selected: check `keyspaces` and `without`".to_owned());
+        }
+        let health = &self.job.health;
+        match &troubles[..] {
+            [] => health.reached(Dependency::Cluster),
+            [only] => health.waiting(Dependency::Cluster, only),
+            [first, others @ ..] => health.waiting(
+                Dependency::Cluster,
+                &format!("{first} (and {} more)", others.len()),
+            ),
+        }
+    }
+
+    fn start_survey(&mut self) {
+        if !std::mem::replace(&mut self.is_surveying, true) {
+            let job = Arc::clone(&self.job);
+            self.tasks
+                .spawn(async move { Event::Surveyed(job.cluster.survey().await) });
+        }
+    }
+
+    fn on_surveyed(&mut self, outcome: anyhow::Result<Survey>) -> anyhow::Result<()> {
+        self.is_surveying = false;
+        self.survey_trouble = outcome
+            .as_ref()
+            .err()
+            .map(|it| format!("retrying after an error: {it:#}"));
+        if let Ok(survey) = outcome {
+            check_cluster(&self.lease.catalog, &survey)?;
+            self.selection = Selection::new(&self.job.settings, &survey);
+            self.clock_ms = survey.clock_ms;
+            self.has_quorum = survey.has_quorum;
+        }
+        Ok(())
+    }
+
+    /// The chain that the next changes of a keyspace continue.
+    fn open_chain(&self, keyspace: &str) -> Option<&Chain> {
+        let mut chains = self.lease.catalog.chains.iter();
+        chains.rfind(|it| it.keyspace.name == keyspace && it.ended.is_none())
+    }
+
+    fn start_copy(&mut self, keyspace: KeyspaceInfo) {
+        let progress = self.progress.entry(keyspace.name.clone()).or_default();
+        if std::mem::replace(&mut progress.is_copying, true) {
+            return;
+        }
+        let (catalog, open) = (&self.lease.catalog, self.open_chain(&keyspace.name));
+        let position = open.map(|chain| Position {
+            cursor: chain.cursor.clone(),
+            archive: catalog.id,
+            path: layout::segment(chain, chain.next_segment, catalog.term),
+            key: Arc::clone(&self.lease.key),
+        });
+        let chain = open.map(|it| it.id);
+        let (job, copies) = (Arc::clone(&self.job), Arc::clone(&self.copies));
+        self.tasks.spawn(async move {
+            let _permit = copies.acquire_owned().await;
+            let outcome = match position {
+                Some(position) => changes::copy(&job, &keyspace.name, position).await,
+                None => Ok(changes::begin(&job, &keyspace.name).await),
+            };
+            Event::Copied {
+                keyspace: Box::new(keyspace),
+                chain,
+                outcome,
+            }
+        });
+    }
+
+    fn on_copied(
+        &mut self,
+        keyspace: KeyspaceInfo,
+        chain: Option<u64>,
+        outcome: Result<Batch, LogError>,
+    ) {
+        let progress = self.progress.entry(keyspace.name.clone()).or_default();
+        progress.is_copying = false;
+        progress.is_caught_up = false;
+        match outcome {
+            Ok(batch) => {
+                let more = batch.more;
+                (progress.is_caught_up, progress.rejections) = (!more, 0);
+                progress.trouble = (!batch.waits_for.is_empty()).then(|| {
+                    format!(
+                        "waiting for these replicas to catch up: {}",
+                        batch.waits_for.join(", ")
+                    )
+                });
+                self.advance(&keyspace, chain, batch);
+                if more && self.selection.readable.contains(&keyspace) {
+                    self.start_copy(keyspace);
+                }
+            }
+            Err(LogError::Unavailable(error)) => {
+                progress.trouble = Some(format!("retrying after an error: {error:#}"));
+            }
+            Err(LogError::CursorRejected(reason)) => {
+                progress.trouble = Some(reason.to_owned());
+                progress.rejections += 1;
+                // A standby would get the same answer, so this writer keeps its lease.
+                self.has_news = true;
+                let mut chains = self.lease.catalog.chains.iter_mut();
+                if progress.rejections >= REJECTIONS_MAX
+                    && let Some(chain) = chains.find(|it| Some(it.id) == chain)
+                {
+                    chain.ended = Some(reason.to_owned());
+                    self.job.health.log(&format!(
+                        "keyspace `{}` has a gap after {}, because {reason}: starting again with a full backup",
+                        keyspace.name,
+                        format_time(chain.through_ms)
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Records a batch in its chain, or in a new chain.
+    fn advance(&mut self, keyspace: &KeyspaceInfo, chain: Option<u64>, batch: Batch) {
+        let catalog = &mut self.lease.catalog;
+        let id = chain.unwrap_or_else(|| {
+            let id = catalog.take_id();
+            catalog.chains.push(Chain::new(id));
+            id
+        });
+        // The chain is missing if its keyspace is no longer selected and it has expired.
+        let Some(chain) = catalog.chains.iter_mut().find(|it| it.id == id) else {
+            return;
+        };
+        chain.define(keyspace);
+        // If the stream is paused in a region that is cut off, a standby in another region may be able to continue.
+        self.has_news |= self.has_quorum || chain.cursor != batch.cursor;
+        chain.cursor = batch.cursor;
+        chain.through_ms = chain.through_ms.max(batch.through_ms);
+        if batch.changes > 0 {
+            chain.add_segment(catalog.term);
+            self.job.health.delivered(batch.changes);
+        }
+        for lost in batch.lost {
+            self.job.health.log(&format!(
+                "keyspace `{}`: region {} lost some writes that it acknowledged before {}: taking a full backup",
+                keyspace.name,
+                lost.region,
+                format_time(lost.to_ms)
+            ));
+            chain.outdated_before = catalog.next_id;
+            chain.lost_writes.push(lost);
+        }
+    }
+
+    /// Returns the time at which a keyspace's next full backup became due, and its chain, if the backup can start now.
+    fn due_full(&self, keyspace: &str) -> Option<(u64, u64)> {
+        let (chain, progress) = (self.open_chain(keyspace)?, self.progress.get(keyspace)?);
+        let last = chain
+            .fulls
+            .last()
+            .filter(|it| it.id >= chain.outdated_before);
+        let interval_ms = self.job.settings.full_every.as_millis() as u64;
+        let due_ms = last.map_or(0, |it| it.scheduled_ms + interval_ms);
+        // A restore replays the changes from the chain's position on, so the position should be recent.
+        let can_start = progress.is_caught_up
+            && chain.unfinished.is_none()
+            && progress.full_retry_at.is_none_or(|it| it <= Instant::now());
+        (can_start && due_ms <= self.clock_ms).then_some((due_ms, chain.id))
+    }
+
+    fn start_due_fulls(&mut self) {
+        loop {
+            let chains = self.lease.catalog.chains.iter();
+            if chains.filter(|it| it.unfinished.is_some()).count() >= FULLS_AT_ONCE {
+                return;
+            }
+            let due = self.selection.readable.iter();
+            let Some((_, id)) = due.filter_map(|it| self.due_full(&it.name)).min() else {
+                return;
+            };
+            let catalog = &mut self.lease.catalog;
+            let full_id = catalog.take_id();
+            let Some(chain) = catalog.chains.iter_mut().find(|it| it.id == id) else {
+                return;
+            };
+            let full = Full {
+                id: full_id,
+                term: catalog.term,
+                scheduled_ms: self.clock_ms,
+                started_ms: chain.through_ms,
+                first_segment: chain.next_segment,
+                ..Full::default()
+            };
+            chain.unfinished = Some(full.clone());
+            let backup = FullBackup {
+                job: Arc::clone(&self.job),
+                chain: chain.clone(),
+                full,
+                key: Arc::clone(&self.lease.key),
+                wrapped_key: catalog.key.clone(),
+            };
+            self.tasks.spawn(async move {
+                Event::FullEnded {
+                    chain: id,
+                    outcome: backup.take().await,
+                }
+            });
+        }
+    }
+
+    fn on_full_ended(&mut self, chain: u64, outcome: anyhow::Result<Full>) {
+        let Some(chain) = self
+            .lease
+            .catalog
+            .chains
+            .iter_mut()
+            .find(|it| it.id == chain)
+        else {
+            return;
+        };
+        chain.unfinished = None;
+        let name = &chain.keyspace.name;
+        let progress = self.progress.entry(name.clone()).or_default();
+        match outcome {
+            Ok(full) => {
+                self.job.health.log(&format!(
+                    "keyspace `{name}`: finished a full backup of {} rows",
+                    full.rows
+                ));
+                progress.full_backoff = Backoff::default();
+                chain.fulls.push(full);
+                self.has_news = true;
+            }
+            Err(error) => {
+                self.job.health.warn(&format!(
+                    "keyspace `{name}`: a full backup failed and will be retried: {error:#}"
+                ));
+                progress.full_retry_at = Some(Instant::now() + progress.full_backoff.next_delay());
+                self.sweep_at.get_or_insert_with(Instant::now);
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! One `[[backup]]` table of the configuration file.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use hansa_backup::provider::Provider;
+use serde::Deserialize;
+
+use super::sink::{check_name, time};
+use crate::capture::Backup;
+
+const DAY_S: u64 = 24 * 3600;
+
+const EVERY: Duration = Duration::from_secs(10);
+
+/// The range of `every`. A takeover leaves up to five intervals at risk, which must stay below a minute.
+const INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=EVERY;
+
+const FULL_EVERY: Duration = Duration::from_secs(DAY_S);
+
+const KEEP: Duration = Duration::from_secs(7 * DAY_S);
+
+/// The range of `full_every` and `keep`, which ends at ten years.
+const PERIODS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(3652 * DAY_S + DAY_S / 2);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BackupTable {
+    pub(super) name: String,
+    to: String,
+    keyspaces: Option<Vec<String>>,
+    #[serde(default)]
+    without: Vec<String>,
+    every: Option<String>,
+    full_every: Option<String>,
+    keep: Option<String>,
+    encrypt_with: Option<String>,
+}
+
+impl BackupTable {
+    pub(super) fn settings(&self) -> anyhow::Result<Backup> {
+        check_name(&self.name)?;
+        ensure!(
+            self.to.starts_with("file://") || self.to.starts_with("s3://"),
+            "`to` must start with file:// or s3://"
+        );
+        ensure!(
+            self.keyspaces.as_ref().is_none_or(|it| !it.is_empty()),
+            "`keyspaces` is empty: list at least one keyspace, or remove the setting to back up all keyspaces"
+        );
+        let keyspaces = self.keyspaces.clone().unwrap_or_default();
+        ensure!(
+            !keyspaces.iter().chain(&self.without).any(String::is_empty),
+            "`keyspaces` or `without` contains an empty name: remove it"
+        );
+        let provider = self.encrypt_with.as_ref().map(|it| {
+            let provider = it.parse::<Provider>().ok();
+            provider
+                .context("`encrypt_with` is not a key provider: write file:PATH or command:PATH")
+        });
+        let duration = |setting: &str,
+                        text: Option<&str>,
+                        default: Duration,
+                        range: RangeInclusive<Duration>| {
+            text.map_or(Ok(default), |it| time(setting, it, range))
+        };
+        Ok(Backup {
+            location: self.to.parse()?,
+            keyspaces,
+            without: self.without.clone(),
+            every: duration("every", self.every.as_deref(), EVERY, INTERVALS)?,
+            full_every: duration(
+                "full_every",
+                self.full_every.as_deref(),
+                FULL_EVERY,
+                PERIODS,
+            )?,
+            keep: duration("keep", self.keep.as_deref(), KEEP, PERIODS)?,
+            provider: provider.transpose()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(lines: &str) -> anyhow::Result<Backup> {
+        toml::from_str::<BackupTable>(&format!("name = 'main'\n{lines}"))?.settings()
+    }
+
+    #[test]
+    fn backup_table_has_defaults_and_rejects_invalid_settings() {
+        let backup = settings("to = 's3://bucket/hansa'").unwrap();
+        assert_eq!(
+            (backup.every, backup.full_every, backup.keep),
+            (EVERY, FULL_EVERY, KEEP)
+        );
+        assert!(settings("to = 'file:///b'\nkeep = '10years'").is_ok());
+        for (lines, expected) in [
+            ("to = 'backups'", "must start with"),
+            ("to = 's3://user:secret@bucket'", "invalid backup location"),
+            ("to = 'file:///b'\nkeyspaces = []", "`keyspaces` is empty"),
+            ("to = 'file:///b'\nwithout = ['']", "empty name"),
+            ("to = 'file:///b'\nevery = '1m'", "from 1s to 10s"),
+            ("to = 'file:///b'\nkeep = '0s'", "`keep`"),
+            (
+                "to = 'file:///b'\nencrypt_with = 'secret'",
+                "not a key provider",
+            ),
+        ] {
+            let error = settings(lines).err().unwrap().to_string();
+            assert!(
+                error.contains(expected) && !error.contains("secret"),
+                "{error}"
+            );
+        }
+    }
+}

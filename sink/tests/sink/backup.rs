@@ -1,0 +1,51 @@
+//! The commands of docs/operate/continuous-backup.md against a demo cluster. `history.rs` checks the restored data.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::world::{World, sink, until};
+
+fn inspect(world: &World, command: &str) -> (Option<i32>, Value) {
+    let mut program = sink(world.folder.path());
+    let output = program
+        .args(["backup", command, "archive", "--json"])
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        serde_json::from_slice(&output.stdout).unwrap_or_default(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_writes_ordinary_full_backups_and_verify_names_damage() {
+    let world = World::start(false).await;
+    world.put("ada", "Lyon").await;
+    assert_eq!(inspect(&world, "list").0, Some(1));
+    let archive = world.folder.path().join("archive");
+    let backup = world.run(&format!(
+        "[[backup]]\nname = 'main'\nto = 'file://{}'\nkeyspaces = ['profiles']\nevery = '1s'\n",
+        archive.display()
+    ));
+    let profiles = || inspect(&world, "list").1["keyspaces"][0].clone();
+    until("a restorable time", async || {
+        profiles()["restorable"][0].is_object()
+    })
+    .await;
+    drop(backup);
+
+    let (code, report) = inspect(&world, "verify");
+    assert_eq!((code, report["whole"].as_bool()), (Some(0), Some(true)));
+    let profiles = profiles();
+    let full = profiles["full_backups"][0]["directory"].as_str().unwrap();
+    world.shell(&format!("hansa backup verify archive/{full}"));
+
+    let file = format!("{full}/profiles-0000.rows");
+    fs::remove_file(archive.join(&file)).unwrap();
+    let (code, report) = inspect(&world, "verify");
+    assert_eq!(
+        (code, report["damaged"][0]["file"].as_str()),
+        (Some(2), Some(file.as_str()))
+    );
+}
