@@ -48,11 +48,18 @@ mod tests {
 
     #[test]
     fn only_metrics_that_there_are_are_asked_for() {
+        // A test of `hansa-sink` checks that this page lists its metrics.
+        let sinks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/build/sinks.md");
+        let of_sinks = metrics_in(&std::fs::read_to_string(sinks).unwrap());
         for text in [alerts(), dashboard()] {
             let named = metrics_in(&text);
             assert!(!named.is_empty());
             for name in named {
-                assert!(METRICS.iter().any(|row| row.name == name), "{name}");
+                let is_of_sink = name.starts_with("hansa_sink_") && of_sinks.contains(&name);
+                assert!(
+                    is_of_sink || METRICS.iter().any(|row| row.name == name),
+                    "{name}"
+                );
             }
         }
     }

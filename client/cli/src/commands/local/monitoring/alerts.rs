@@ -28,7 +28,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 27] = [
+const ALERTS: [Alert; 28] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -217,6 +217,14 @@ const ALERTS: [Alert; 27] = [
         minutes: 0,
         severity: Severity::Warning,
         summary: "Consumer {{ $labels.consumer }} ran out of retries for some changes and stored them as dead letters",
+    },
+    Alert {
+        name: "HansaBackupBehind",
+        // The range keeps the alert firing after the last instance has stopped serving metrics.
+        expression: "time() - max by (sink) (max_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[1d])) > 120",
+        minutes: 3,
+        severity: Severity::Critical,
+        summary: "The newest restorable time of backup {{ $labels.sink }} is more than 2 minutes old",
     },
 ];
 
