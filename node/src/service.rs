@@ -211,7 +211,7 @@ impl Edge {
             true => Applied::No,
             false => Applied::Maybe,
         };
-        let left = request.deadline.saturating_sub(self.driver.now().monotonic);
+        let left = request.deadline.saturating_sub(self.driver.monotonic());
         let keyspace = request.command.shard().keyspace;
         let answer = self.driver.request(request);
         match tokio::time::timeout(left + DEADLINE_GRACE, answer).await {

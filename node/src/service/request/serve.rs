@@ -89,7 +89,7 @@ impl Edge {
             each_need(&names, id, &body, level, wishes, |need| {
                 self.permit(&asker, need)
             })?;
-            asker.spend(self.driver.now().monotonic)?;
+            asker.spend(self.driver.monotonic())?;
             if asked.batch_capacity.is_none() {
                 self.assign_first_node(repeated::options(&mut body), level == "strong")?;
             }
@@ -221,9 +221,11 @@ impl Edge {
             }
             Ask::Update(request) => Reply::Update(self.update(request, within).await?),
             Ask::Atomic(request) => Reply::Atomic(self.atomic(request, within).await?),
-            Ask::Scan(request) => Reply::Scan(self.scan(request, within).await?),
-            Ask::BatchGet(request) => Reply::BatchGet(self.batch_get(request, within, room).await?),
-            Ask::Members(request) => Reply::Members(self.members(request, within).await?),
+            Ask::Scan(request) => Reply::Scan(Box::pin(self.scan(request, within)).await?),
+            Ask::BatchGet(request) => {
+                Reply::BatchGet(Box::pin(self.batch_get(request, within, room)).await?)
+            }
+            Ask::Members(request) => Reply::Members(Box::pin(self.members(request, within)).await?),
             Ask::Changes(request) => Reply::Changes(Box::pin(self.changes(request, within)).await?),
             Ask::Pull(request) => Reply::Pull(Box::pin(self.pull(request, within)).await?),
             Ask::Ack(request) => Reply::Ack(self.ack(request)?),
