@@ -149,7 +149,7 @@ fn a_damaged_record_is_reported_and_the_scan_goes_on() {
         value: Some(record.into()),
         ..put(b"b", b"")
     };
-    RawStore::apply(&store.raw, vec![rotten]).unwrap();
+    RawStore::apply(&store.raw, &RawBatch::unencoded(&[rotten])).unwrap();
 
     let damaged = |error| matches!(error, StoreError::Damaged(Damaged { family, .. }) if family == Family::Data);
     assert!(damaged(store.get(Family::Data, b"b").unwrap_err()));
