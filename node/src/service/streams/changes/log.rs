@@ -8,6 +8,7 @@ use std::sync::Arc;
 use hansa_backup::log::LoggedChange;
 use hansa_consistency::changes::RowChange;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::Stage;
 use hansa_consistency::request::Found;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
@@ -80,9 +81,12 @@ impl Edge {
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
         let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
-        // The time of a region that no longer stores the keyspace stays at its last entry.
+        // The time of a region that no longer writes the keyspace stays at its last entry. New regions write after the first stage.
+        let learning = names.under_way().filter(|it| it.stage == Stage::Learning);
+        let topology = learning.map_or(names.topology(), |it| &it.from);
+        let writers: Vec<_> = topology.voting_regions(id).collect();
         let times = page.cursor.times.iter();
-        let times = times.filter(|(region, _)| names.holders(id).contains(region));
+        let times = times.filter(|(region, _)| writers.contains(region));
         let through = times.map(|(_, time)| time).min().unwrap_or_default();
         let waits_for = served.waits_for.iter();
         let lost = page.lost.iter().map(|(region, gap)| v1::LostWrites {
