@@ -74,7 +74,7 @@ fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
 }
 
 #[test]
-fn tuning_charges_large_buffers_to_the_cache() {
+fn tuning_charges_large_buffers_and_allocation_overhead_to_the_cache() {
     let sizes = |cache: u64, disk: Option<u64>| {
         let tuning = Tuning::new(cache * MIB, disk.map(|it| it * MIB));
         (
@@ -84,10 +84,10 @@ fn tuning_charges_large_buffers_to_the_cache() {
     };
     assert_eq!(sizes(4, None), (4, 64));
     assert_eq!(sizes(16, None), (16, 64));
-    assert_eq!(sizes(128, None), (80, 144));
-    assert_eq!(sizes(256, None), (152, 256));
-    assert_eq!(sizes(8192, None), (8088, 256));
-    assert_eq!(sizes(8192, Some(512)), (8192, 64), "a small disk");
+    assert_eq!(sizes(128, None), (64, 144));
+    assert_eq!(sizes(256, None), (118, 256));
+    assert_eq!(sizes(8192, None), (6070, 256));
+    assert_eq!(sizes(8192, Some(512)), (6148, 64), "a small disk");
 }
 
 #[test]

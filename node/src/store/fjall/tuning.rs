@@ -29,6 +29,9 @@ const BUFFER_BYTES_MIN: u64 = 8 * MIB;
 /// The largest write buffer, in bytes. The engine splits a flush at 64 MiB, and would count the second table as a run.
 const BUFFER_BYTES_MAX: u64 = 60 * MIB;
 
+/// The part of the block cache that is not reduced by [`block_capacity`], in bytes.
+const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;
+
 /// The fewest runs that a compaction of level 0 waits for.
 const RUNS_MIN: u64 = 4;
 
@@ -74,7 +77,7 @@ impl Tuning {
         // The pinned filters of level 0 take memory too, so the number of runs grows with the buffers.
         let runs = (RUNS_MAX * buffer_bytes / BUFFER_BYTES_MAX).min(level_bytes / buffer_bytes);
         Tuning {
-            block_cache_bytes: cache_bytes - 2 * (buffer_bytes - BUFFER_BYTES_MIN),
+            block_cache_bytes: block_capacity(cache_bytes - 2 * (buffer_bytes - BUFFER_BYTES_MIN)),
             buffer_bytes,
             runs: runs.max(RUNS_MIN),
         }
@@ -195,6 +198,14 @@ impl Tuning {
         catalog.major_compact(TABLE_BYTES, SeqNo::MAX)?;
         Ok(true)
     }
+}
+
+/// The capacity of a block cache that may use `memory_bytes`.
+///
+/// The engine counts only the contents of the blocks. A block is slightly larger than 4 KiB, which jemalloc rounds up to 5 KiB, and
+/// the cache's index adds to that. A full cache therefore takes about a third more memory than its capacity.
+fn block_capacity(memory_bytes: u64) -> u64 {
+    memory_bytes - memory_bytes.saturating_sub(BLOCK_CACHE_BYTES_BASE) / 4
 }
 
 /// The size of a data block, which is the unit of a disk read. Logs are read in long runs, so larger blocks save reads.
