@@ -226,7 +226,7 @@ impl Replica {
             Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
             Ok(Taken::Promised(promises)) => {
                 self.store_promise(turn, &group.vote.row, group.ballot);
-                // The promise before this one may be used: should its store come back shorter, it must be noticed.
+                // This record reveals an old copy of the previous node's store. It is durable before this node's acceptance leaves.
                 self.store_seen_of(turn, from);
                 self.pass_on(turn, Delegate { promises, ..group });
             }
