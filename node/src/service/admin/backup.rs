@@ -4,6 +4,8 @@
 //!
 //! See `docs/operate/backup.md`. The tests are in `backup/tests.rs`.
 
+mod restore;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
