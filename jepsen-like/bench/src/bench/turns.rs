@@ -223,6 +223,18 @@ struct Totals {
     driver_cpu: Option<f64>,
 }
 
+impl Totals {
+    /// Adds the CPU time that a cluster has used since `reading`, and renews the reading.
+    fn add_cpu(&mut self, cluster: &Cluster, reading: &mut CpuTimes) {
+        let now = cluster.cpu_times();
+        let used = now.since(reading);
+        *reading = now;
+        self.server_cpu += used.servers;
+        let drivers = self.driver_cpu.zip(used.drivers);
+        self.driver_cpu = drivers.map(|(sum, each)| sum + each.iter().sum::<f64>());
+    }
+}
+
 /// Runs one round of a group. The CPU time includes a cluster's work between its turns, until all its nodes have caught up.
 async fn round(clusters: &mut [Cluster], group: &[Load], time: Duration) -> Result<Vec<Totals>> {
     let zero = Totals {
@@ -244,15 +256,14 @@ async fn round(clusters: &mut [Cluster], group: &[Load], time: Duration) -> Resu
                 let caught_up = cluster.target.catch_up(PATIENCE).await;
                 caught_up.map_err(anyhow::Error::msg)?;
             }
-            let reading = cluster.cpu_times();
-            let used = reading.since(&readings[load.cluster]);
-            readings[load.cluster] = reading;
-            totals.server_cpu += used.servers;
-            let drivers = totals.driver_cpu.zip(used.drivers);
-            totals.driver_cpu = drivers.map(|(sum, each)| sum + each.iter().sum::<f64>());
+            totals.add_cpu(cluster, &mut readings[load.cluster]);
         }
         // The background work of one load slows the next load, so each side goes first equally often.
         order.reverse();
+    }
+    // Every cluster is charged for its idle work until the round ends, whichever had the last turn.
+    for (load, totals) in order {
+        totals.add_cpu(&clusters[load.cluster], &mut readings[load.cluster]);
     }
     Ok(all)
 }
