@@ -194,7 +194,7 @@ run_programs() {
     [[ $all = no ]] || members+=', "hansa-0.2.0"'
     {
         block 2
-        for name in consistency linkproxy node; do printf 'hansa-%s = { path = "hansa-%s-0.2.0" }\n' "$name" "$name"; done
+        for name in backup consistency linkproxy node; do printf 'hansa-%s = { path = "hansa-%s-0.2.0" }\n' "$name" "$name"; done
         printf '\n[workspace]\nmembers = [%s]\n' "$members"
     } | program crates
     mv "$work/git" "$work/crates/"

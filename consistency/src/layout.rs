@@ -7,7 +7,7 @@
 //!        unrecoverable/<shard>
 //!        horizon
 //! data   <row>
-//! slot   <row> p (promised)        <row> a (accepted)
+//! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
 //! log    <shard><origin><seq u64>
 //! ledger extent | c<number u64> (conflict) | r<hash of row and node u128> (number of the last one)
 //! ```

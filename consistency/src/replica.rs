@@ -110,7 +110,7 @@ use crate::version::{Ballot, Origin};
 
 pub use batches::BatchSizes;
 pub use dispatch::prefetch::BackgroundTask;
-pub(crate) use logs::history::{LogPosition, history_begin, log_ends};
+pub(crate) use logs::history::{LogPosition, history_begin};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
 pub use membership::reconfigure::moving::MoveStatus;
@@ -276,7 +276,7 @@ impl Replica {
         let replica = Replica {
             time: time::Time::new(me.node, clocks, rules, stored.clock, stored.agreed, now),
             clock: stored.resumed_clock(rules),
-            strong: strong::StrongState::default(),
+            strong: strong::StrongState::open(stored.resumed_clock(rules).last(), stored.sequence),
             eventual: eventual::EventualState::new(stored.clock),
             logs: logs::Logs::open(reader)?,
             sessions: sessions::Sessions::new(first_number),

@@ -31,6 +31,7 @@
 //! | `siblings.rs` | Multi-value registers |
 //! | `causal_history.rs` | The earlier writes that a register write replaced |
 //! | `chains.rs` | Restoring a state into another cluster |
+//! | `restore.rs` | Restoring a value to a time, and undoing changes |
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ mod counter;
 mod distinct;
 mod expiring;
 mod quota;
+mod restore;
 mod siblings;
 
 pub use causal_history::CausalHistory;
@@ -58,6 +60,7 @@ pub use distinct::Distinct;
 use expiring::AddExpiries;
 pub(crate) use expiring::{Update, Writer};
 pub use quota::Quota;
+pub use restore::Restorer;
 pub use siblings::{Seen, Siblings, Unwritable};
 
 /// What a register write wrote.

@@ -23,9 +23,9 @@
 //! 5. The driver thread (`driver/turns.rs`) passes the request to the core, which reads through `store/overlay.rs`. The
 //!    thread adds the resulting writes, messages and reply to the open *group* (`driver/group.rs`), which collects the
 //!    results of many events for one disk sync.
-//! 6. The commit thread (`driver/pipeline.rs`) applies the group as one atomic batch and syncs it. `store/checked.rs`
+//! 6. A commit thread (`driver/pipeline.rs`) applies the group as one atomic batch and syncs it. `store/checked.rs`
 //!    adds checksums and optional encryption, and `store/fjall.rs` writes to the default storage engine.
-//! 7. The release thread (`driver/pipeline.rs`) passes the group's messages to `peers.rs` and sends the reply to the
+//! 7. The commit thread then *releases* the group: it passes the messages to `peers.rs` and sends the reply to the
 //!    waiting task, which returns it to the client.
 //!
 //! If the put needs answers from other nodes, because the region has several replicas or the level is `strong`, the

@@ -442,10 +442,10 @@ pub const LATE_ROWS_RETRY: Duration = Duration::from_secs(1);
 pub const EVICTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long the command of a key provider may take: a cloud's key service answers in far less, retries included.
-pub const PROVIDER_WITHIN: Duration = Duration::from_secs(30);
+pub const PROVIDER_WITHIN: Duration = hansa_backup::provider::PROVIDER_WITHIN;
 
 /// What a key provider may answer, bytes. A wrapped key takes some hundred.
-pub const WRAPPED_BYTES_MAX: u64 = 64 << 10;
+pub const WRAPPED_BYTES_MAX: u64 = hansa_backup::provider::WRAPPED_BYTES_MAX;
 
 /// Data keys of one node. Each rotation adds one for each keyspace, and only a start drops those that are not needed.
 pub const DATA_KEYS_MAX: usize = 16_384;

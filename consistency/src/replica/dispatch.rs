@@ -9,6 +9,7 @@
 //! 4. Handle the internal events that subsystems have queued, until none is left.
 //! 5. Add the changed log positions, the clock's upper bound and the store sequence to the step's writes as needed.
 //!    Then emit the writes, followed by the messages and replies.
+//!    Each message of the strong register names the newest write that it depends on.
 //!
 //! No internal event outlives its step, and log positions are stored in the same batch as the entries and rows that
 //! they describe.
@@ -123,7 +124,9 @@ impl Replica {
             }
         }
         self.process_internal_events(&mut turn);
+        let first = effects.len();
         self.finish_turn(turn, effects);
+        self.stamp_dependencies(&mut effects[first..]);
     }
 
     /// The time of a step. What a peer tells of its clock counts first: else the word that corrects this node's could be refused

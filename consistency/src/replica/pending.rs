@@ -130,7 +130,12 @@ impl Replica {
                 // A session that this step woke may have been shown what this step writes. A refusal of
                 // what was never begun tells of nothing that could be lost.
                 let waits = match &result {
-                    Ok(_) => !local_read || turn.showed_own(),
+                    Ok(reply) => {
+                        // The answers to a proven strong read were durable when they left their acceptors.
+                        let is_proven = job.entry.is_none()
+                            && reply.receipt.path == Some(crate::request::Path::Proven);
+                        !(local_read || is_proven) || turn.showed_own()
+                    }
                     Err(_) => job.stage == JobStage::Begun,
                 };
                 turn.say(Effect::Reply {

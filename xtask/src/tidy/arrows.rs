@@ -41,8 +41,19 @@ pub(crate) const CRATES: &[CrateRule] = &[
         outside: Outside::Only(&["bytes", "crdts", "thiserror", "xxhash-rust"]),
     },
     CrateRule {
+        name: "hansa-backup",
+        // `hansa-sink` links it, so it must not bring in the node or its storage engines.
+        ours: &["hansa-proto", "hansa-consistency"],
+        outside: Outside::AnyBut(&["fjall", "sled", "clap"]),
+    },
+    CrateRule {
         name: "hansa-node",
-        ours: &["hansa-proto", "hansa-certs", "hansa-consistency"],
+        ours: &[
+            "hansa-backup",
+            "hansa-certs",
+            "hansa-consistency",
+            "hansa-proto",
+        ],
         outside: Outside::AnyBut(&["clap"]),
     },
     CrateRule {
