@@ -63,7 +63,6 @@ fn kept_row_is_discarded_when_the_step_writes_it() {
 fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
     let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
-    bench.confirm_store(2);
     let row = row(1, 0);
     bench.put(&row, 100);
     let (shard, origin) = (row.shard(), bench.own_origin());
