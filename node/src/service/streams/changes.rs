@@ -25,7 +25,7 @@ use std::time::Duration;
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
-use hansa_consistency::replica::Resolved;
+use hansa_consistency::replica::{ChangeLevel, Resolved};
 use hansa_consistency::request::{Command, Found, Level, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
@@ -131,12 +131,20 @@ impl Edge {
             );
             Failure::refused(Reason::Overloaded, why)
         })?;
+        // Without heartbeats, an idle replica does not read its clock, so its stable time would stand still.
+        if asked.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
+            self.driver.resolve_now();
+        }
         let (feed, _waiting) = (self.feed(asked), self.metrics.streams.follower());
         let (page, tip) = match &asked.strong_read {
             Some(row) => Box::pin(self.strong_row(&feed, &mut wanted, row)).await?,
             None => self.next_page(&feed, &mut wanted).await?,
         };
         Ok(self.served(asked, page, &tip))
+    }
+
+    fn has_reachable_peer(&self) -> bool {
+        self.driver.status().peers.iter().any(|it| it.reachable)
     }
 
     fn feed(&self, asked: &ReplyOptions) -> Arc<Feed> {
