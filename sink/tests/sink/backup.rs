@@ -21,27 +21,30 @@ fn inspect(world: &World, command: &str) -> (Option<i32>, Value) {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_writes_ordinary_full_backups_and_verify_names_damage() {
     let world = World::start(false).await;
-    world.put("ada", "Lyon").await;
+    world.shell(
+        "hansa topology apply --wait 60s --set keyspaces.towns.type=register --set keyspaces.towns.shards=1
+         hansa kv put towns ada Lyon",
+    );
     assert_eq!(inspect(&world, "list").0, Some(1));
     let archive = world.folder.path().join("archive");
     let backup = world.run(&format!(
-        "[[backup]]\nname = 'main'\nto = 'file://{}'\nkeyspaces = ['profiles']\nevery = '1s'\n",
+        "[[backup]]\nname = 'main'\nto = 'file://{}'\nkeyspaces = ['towns']\nevery = '1s'\n",
         archive.display()
     ));
-    let profiles = || inspect(&world, "list").1["keyspaces"][0].clone();
+    let towns = || inspect(&world, "list").1["keyspaces"][0].clone();
     until("a restorable time", async || {
-        profiles()["restorable"][0].is_object()
+        towns()["restorable"][0].is_object()
     })
     .await;
     drop(backup);
 
     let (code, report) = inspect(&world, "verify");
     assert_eq!((code, report["whole"].as_bool()), (Some(0), Some(true)));
-    let profiles = profiles();
-    let full = profiles["full_backups"][0]["directory"].as_str().unwrap();
+    let towns = towns();
+    let full = towns["full_backups"][0]["directory"].as_str().unwrap();
     world.shell(&format!("hansa backup verify archive/{full}"));
 
-    let file = format!("{full}/profiles-0000.rows");
+    let file = format!("{full}/towns-0000.rows");
     fs::remove_file(archive.join(&file)).unwrap();
     let (code, report) = inspect(&world, "verify");
     assert_eq!(
