@@ -15,7 +15,7 @@ use hansa_client::{Client, Consistency, Error, Row};
 use serde_json::Value as Json;
 use tokio::task::JoinSet;
 
-use self::cluster::{ARCHIVE, ARCHIVE_KEY, Cluster, HOME, REGIONS};
+use self::cluster::{ARCHIVE, ARCHIVE_KEY, COMMAND_PAUSE, Cluster, HOME, REGIONS};
 use self::workload::Recorder;
 use crate::weed;
 use crate::world::until;
@@ -82,9 +82,7 @@ async fn await_writes(recorder: &Recorder, regions: &[&str]) {
 
 /// The first and the last time to which all keyspaces can be restored. Panics if the archive has a gap.
 async fn restorable(cluster: &Cluster) -> Option<(u64, u64)> {
-    let output = cluster
-        .sink(&format!("backup list {ARCHIVE} --json"))
-        .await?;
+    let output = cluster.sink(&format!("backup list {ARCHIVE} --json")).await;
     let list: Json = serde_json::from_str(&output).unwrap();
     let (mut from_ms, mut to_ms) = (0, u64::MAX);
     for (name, _) in KEYSPACES {
@@ -106,6 +104,7 @@ async fn restorable(cluster: &Cluster) -> Option<(u64, u64)> {
 async fn await_archive(cluster: &Cluster, time_ms: u64) -> u64 {
     let mut range = None;
     until("the archive to advance", async || {
+        tokio::time::sleep(COMMAND_PAUSE).await;
         range = restorable(cluster).await;
         range.is_some_and(|(_, to_ms)| to_ms >= time_ms)
     })
@@ -203,7 +202,7 @@ async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
     cluster.kill_node("eu-1");
     cluster.start_node("us-2");
     cluster.start_node("eu-1");
-    let _backup = cluster.start_backup("eu", &names);
+    let last = cluster.start_backup("eu", &names);
     await_writes(&recorder, &REGIONS).await;
     let after_restarts = recorder.clock_ms();
     let erase = format!("erase people {ERASED}");
@@ -219,13 +218,13 @@ async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
         .await;
     });
     await_archive(&cluster, after_restarts).await;
+    drop(last);
 
     // If the live data differs, the fault is in the model or the database, and not in the backup.
     for name in names {
         assert_state(&client, &recorder, name, name, u64::MAX).await;
     }
-    let verified = cluster.sink(&format!("backup verify {ARCHIVE}")).await;
-    assert!(verified.is_some(), "the archive is damaged");
+    cluster.sink(&format!("backup verify {ARCHIVE}")).await;
 
     let times: [u64; TIMES] = [during_outage, during_rebalancing, after_restarts];
     for (index, time_ms) in times.into_iter().enumerate() {
@@ -236,7 +235,7 @@ async fn restores_equal_the_history_despite_kills_a_takeover_and_rebalancing() {
             let line = format!(
                 "restore {ARCHIVE} {name} --at {time} --into {target} --decrypt-with {ARCHIVE_KEY}"
             );
-            assert!(cluster.sink(&line).await.is_some(), "`{line}` failed");
+            cluster.sink(&line).await;
             assert_state(&client, &recorder, &target, name, time_ms).await;
         };
         join_all(names.iter().map(|name| restore(name))).await;

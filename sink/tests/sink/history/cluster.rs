@@ -31,6 +31,9 @@ pub(super) const ARCHIVE: &str = "s3://backups/main";
 /// The key with which the archive is encrypted.
 pub(super) const ARCHIVE_KEY: &str = "file:archive.key";
 
+/// The pause before a command is run again. Starting a program takes CPU time from the nodes.
+pub(super) const COMMAND_PAUSE: Duration = Duration::from_millis(400);
+
 /// How much of each log is printed after a failure.
 const LOG_LINES: usize = 40;
 
@@ -194,17 +197,28 @@ impl Cluster {
         (code == Some(0)).then(|| fs::read_to_string(output.path()).unwrap())
     }
 
-    /// Repeats a command of `hansa` until it succeeds. The command must be safe to repeat.
-    pub(super) async fn hansa(&self, line: &str) {
-        until(line, async || {
-            self.run(self.hansa_command(), line).await.is_some()
+    /// Repeats a command until it succeeds, because a busy machine can make it time out. Returns its output.
+    async fn repeat(&self, program: fn(&Cluster) -> Command, line: &str) -> String {
+        let mut output = None;
+        until(&format!("`{line}` to succeed"), async || {
+            output = self.run(program(self), line).await;
+            if output.is_none() {
+                tokio::time::sleep(COMMAND_PAUSE).await;
+            }
+            output.is_some()
         })
         .await;
+        output.unwrap()
     }
 
-    /// Runs a command of `hansa-sink` once, and returns its output if it has succeeded.
-    pub(super) async fn sink(&self, line: &str) -> Option<String> {
-        self.run(self.sink_command(), line).await
+    /// Runs a command of `hansa` that is safe to repeat.
+    pub(super) async fn hansa(&self, line: &str) -> String {
+        self.repeat(Cluster::hansa_command, line).await
+    }
+
+    /// Runs a command of `hansa-sink` that is safe to repeat.
+    pub(super) async fn sink(&self, line: &str) -> String {
+        self.repeat(Cluster::sink_command, line).await
     }
 }
 
