@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use hansa_client::admin::KeyspaceInfo;
 
-use self::calls::Caller;
+use self::calls::{Caller, find_nodes};
 use self::keys::KeyOptions;
 use self::progress::row_count;
 use self::record::{Counts, Goal, Record, RecordStore};
@@ -215,7 +215,7 @@ fn wanted_keyspaces(
 async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)> {
     let connection = &options.source.connection;
     let mut archive = options.source.open().await?;
-    let mut nodes = Nodes::find(connection).await?;
+    let mut nodes = find_nodes(connection).await?;
     let jobs = find_jobs(options, &mut archive, &nodes).await?;
     let wanted = wanted_keyspaces(options, &archive, &nodes, &jobs)?;
     target::creation(&wanted, &nodes)?;

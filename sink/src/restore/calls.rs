@@ -14,6 +14,7 @@ use hansa_consistency::value::State;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
+use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
 
 /// The timeout of one call, which writes a whole batch in a majority of regions.
@@ -29,6 +30,21 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// A batch ends at this size in bytes. One more row of the largest size still fits in a request.
 const BATCH_BYTES: usize = 1 << 20;
+
+/// How often the endpoints are contacted. The SDK's connect timeout is short, and a busy node can miss it.
+const FIND_ATTEMPTS: u32 = 5;
+
+pub(super) async fn find_nodes(connection: &ConnectionOptions) -> anyhow::Result<Nodes> {
+    let is_temporary = |it: &Error| patience_with(it) == RETRY_FOR;
+    for _ in 1..FIND_ATTEMPTS {
+        match Nodes::find(connection).await {
+            Err(error) if error.downcast_ref::<Error>().is_some_and(is_temporary) => {}
+            outcome => return outcome,
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    Nodes::find(connection).await
+}
 
 /// The nodes to which the rows of one keyspace may be sent.
 #[derive(Clone)]

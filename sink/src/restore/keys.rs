@@ -11,7 +11,7 @@ use hansa_backup::undecided::Accepted;
 use hansa_client::admin::ShardPage;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::calls::Caller;
+use super::calls::{Caller, find_nodes};
 use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
 
@@ -55,7 +55,7 @@ impl KeyOptions {
             user: connection.user.clone(),
             token_file: connection.token_file.clone().filter(|_| keeps_credentials),
         };
-        let source = Nodes::find(&source).await.context("--keys-from")?;
+        let source = find_nodes(&source).await.context("--keys-from")?;
         let (found, meant) = (
             &source.cluster_id,
             self.keys_cluster.as_deref().unwrap_or(backup_of),

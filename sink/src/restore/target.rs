@@ -5,7 +5,7 @@ use hansa_client::ErrorKind;
 use hansa_client::admin::{ApplyTopologyRequest, KeyspaceInfo, TopologyReply};
 use tokio::time::{Instant, sleep};
 
-use super::calls::{RETRY_AFTER, SETTLES_WITHIN};
+use super::calls::{RETRY_AFTER, SETTLES_WITHIN, find_nodes};
 use super::source::stays_within;
 use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
@@ -140,7 +140,7 @@ pub(super) async fn create(
             }
         }
         sleep(RETRY_AFTER).await;
-        *nodes = Nodes::find(connection).await?;
+        *nodes = find_nodes(connection).await?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use hansa_consistency::key::Field;
 use hansa_consistency::value::State;
 use prost::Message as _;
 
-use super::calls::{Batch, Caller, archived_row};
+use super::calls::{Batch, Caller, archived_row, find_nodes};
 use super::history::{History, PastRow, sort_changes};
 use super::progress::{Progress, row_count};
 use super::source::{SourceOptions, check_location, settings_of, stays_within};
@@ -311,7 +311,8 @@ impl Window {
         for (row, outcome) in rows.iter().zip(self.send(rows, true).await?) {
             plan.add(self, row, outcome)?;
             if matches!(outcome, UndoOutcome::PutBack | UndoOutcome::Removed) {
-                writes.push(&(Bytes::new(), 0, row.encode_to_vec().into()))?;
+                let is_removed = u64::from(outcome == UndoOutcome::Removed);
+                writes.push(&(Bytes::new(), is_removed, row.encode_to_vec().into()))?;
             }
         }
         Ok(())
@@ -321,17 +322,26 @@ impl Window {
         let (mut writes, mut batch) = (writes.finish()?, Batch::default());
         let mut progress = Progress::new(&self.keyspace);
         loop {
+            let mut intended = Vec::new();
             while !batch.is_full()
-                && let Some((_, _, row)) = writes.read()?
+                && let Some((_, is_removed, row)) = writes.read()?
             {
+                intended.push(match is_removed {
+                    0 => UndoOutcome::PutBack,
+                    _ => UndoOutcome::Removed,
+                });
                 batch.push(ArchivedRow::decode(row)?);
             }
             let rows = batch.take();
             if rows.is_empty() {
                 return Ok(());
             }
-            for outcome in self.send(&rows, false).await? {
-                tally.count(outcome);
+            for (outcome, intended) in self.send(&rows, false).await?.into_iter().zip(intended) {
+                tally.count(match outcome {
+                    // A retry finds the rows that its first attempt has written.
+                    UndoOutcome::Unchanged => intended,
+                    other => other,
+                });
             }
             progress.show(|| format!("wrote {} of {planned} rows", tally.writes()));
         }
@@ -349,7 +359,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
     let (source, now) = (&options.source, now_ms());
     let (from, to) = (options.from.resolve(now)?, options.to.resolve(now)?);
     let from_ms = from.context("--from cannot be `latest`; give the time before the changes")?;
-    let (mut archive, nodes) = (source.open().await?, Nodes::find(&source.connection).await?);
+    let (mut archive, nodes) = (source.open().await?, find_nodes(&source.connection).await?);
     ensure!(
         nodes.cluster_id == archive.catalog().cluster_id,
         "the backup is of cluster `{}`, but the endpoints lead to cluster `{}`; use `hansa-sink \
