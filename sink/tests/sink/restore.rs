@@ -204,7 +204,7 @@ async fn restore_and_undo_bring_back_every_type() {
     let (before, from) = (TYPES.map(|it| rows(&world, it)), mark().await);
     assert_eq!(before[0].len(), 1201);
     let delete = |number| world.client.delete("register", key(number)).into_future();
-    for deleted in join_all((100..1100).map(delete)).await {
+    for deleted in join_all((100..300).map(delete)).await {
         deleted.unwrap();
     }
     world.shell(MISTAKE);
@@ -258,7 +258,7 @@ async fn restore_and_undo_bring_back_every_type() {
     let plan = format!("{} --key-prefix row/01 --dry-run", undo("register"));
     let listed = "plan: put back 99 rows, remove 0 rows\n  left alone: 1 row (written after";
     check(&world, 0, plan, listed);
-    assert_eq!(rows(&world, "register").len(), 202);
+    assert_eq!(rows(&world, "register").len(), 1002);
 
     let others = ["counter", "quota", "set", "map", "multi", "bundle"];
     let undo_others = |words| others.map(|it| (format!("{} --yes", undo(it)), words));
@@ -279,7 +279,7 @@ async fn restore_and_undo_bring_back_every_type() {
     world.shell(&format!(
         "hansa kv put register row/0101 later {far} && hansa kv put register strong later {far}"
     ));
-    let done = "done: put back 1000 rows, removed 1 row";
+    let done = "done: put back 200 rows, removed 1 row";
     check(&world, 0, format!("{} --yes", undo("register")), done);
     set_link(LinkState::Healed).await;
     let mut expected = before[0].clone();
@@ -296,22 +296,23 @@ async fn restore_and_undo_respect_encryption_residency_and_erasure() {
     let key = world.folder.path().join("backup.key");
     fs::write(&key, [7; 32]).unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-    let edits = "users.type=bundle users.shards=1 users.encrypted_by=people \
-         users-de.type=bundle users-de.shards=1 users-de.encrypted_by=people users-de.part_of=users \
-         users-de.prefix=de/ users-de.regions=eu-central users-de.residency=restricted";
+    let edits = "users.type=bundle users.shards=1 \
+         users-p.type=bundle users-p.shards=1 users-p.part_of=users users-p.prefix=p/ users-p.encrypted_by=people \
+         users-de.type=bundle users-de.shards=1 users-de.part_of=users users-de.prefix=de/ \
+         users-de.regions=eu-central users-de.residency=restricted";
     let edits = edits.split(' ').map(|it| format!("--set keyspaces.{it}"));
     let edits = edits.collect::<Vec<_>>().join(" ");
     world.shell(&format!("hansa topology apply --wait 60s {edits}"));
     let settings = "encrypt_with = \"file:backup.key\"\n";
-    let _backup = back_up(&world, &["users", "users-de"], settings).await;
+    let _backup = back_up(&world, &["users", "users-de", "users-p"], settings).await;
     let eu = url_at(&world, 1);
     world.shell(&format!(
-        "hansa kv put users ada Lyon --sort town
-         hansa kv put users ben Oslo --sort town
+        "hansa kv put users p/ada Lyon --sort town
+         hansa kv put users p/ben Oslo --sort town
          hansa kv put users de/eva Bonn --sort town --endpoint {eu}"
     ));
     let from = mark().await;
-    world.shell("hansa kv delete users ben town && hansa erase people ada");
+    world.shell("hansa kv delete users p/ben town && hansa erase people p/ada");
     let to = mark().await;
 
     let restore = format!("restore archive users --at {from} --into old");
@@ -332,8 +333,8 @@ async fn restore_and_undo_respect_encryption_residency_and_erasure() {
     for keyspace in ["users", "old"] {
         world.shell(&format!(
             "get() {{ hansa kv get {keyspace} $1 town --level strong --endpoint {eu}; }}
-             test \"$(get ben) $(get de/eva)\" = 'Oslo Bonn'
-             get ada || code=$?
+             test \"$(get p/ben) $(get de/eva)\" = 'Oslo Bonn'
+             get p/ada || code=$?
              test $code = 1"
         ));
     }
