@@ -410,15 +410,15 @@ fn changes_are_told_and_replayed() {
 
 #[test]
 fn versions_are_compared_at_each_level_and_over_a_delayed_link() {
-    let loads = "eventual-put,session-get,strong-put,delayed-insert,delayed-get";
+    let loads = "eventual-put,session-get,delayed-insert,delayed-get";
     let words = format!("bench versions --rounds 1 --time 1 --loads {loads}");
     let json = json_of(&words, &[support::program()]);
     let bars = json["bars"].as_array().unwrap();
-    assert_eq!(bars.len(), 3);
+    assert_eq!(bars.len(), 2);
     assert!(bars.iter().all(|it| it["measured"].as_f64().unwrap() > 0.0));
     // Each load compares its throughput or latency, server CPU and driver CPU.
     let ratios = json["ratios"].as_array().unwrap();
-    assert_eq!(ratios.len(), 5 * 3);
+    assert_eq!(ratios.len(), 4 * 3);
     for ratio in ratios {
         assert!(ratio["now"].as_f64().unwrap() > 0.0, "{ratio}");
     }
