@@ -52,6 +52,8 @@ pub(super) struct GroupProgress {
     pub(super) leaked: AtomicU64,
     /// Set when the driver is dropped without being stopped: nothing more is carried out.
     pub(super) abandoned: AtomicBool,
+    /// Set when a commit thread has panicked or the driver was abandoned. No further group is handled.
+    pub(super) broken: AtomicBool,
     /// The replica's unrecoverable shards, updated just before each status.
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The failure of the newest life that failed.
@@ -76,6 +78,18 @@ impl GroupProgress {
     fn failure_of(&self, life: u64) -> Option<Failure> {
         let slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         slot.clone().filter(|failure| failure.life == life)
+    }
+
+    /// Whether all groups before `open` are durable and released. A failed group is released too, possibly before the driver has
+    /// read the failure from its mailbox.
+    pub(super) fn has_completed_before(&self, open: &Group) -> bool {
+        // In this order: a failure is recorded before its group is released.
+        self.released.load(Ordering::Acquire) + 1 == open.number
+            && self.failure_of(open.life).is_none()
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Acquire)
     }
 
     fn is_abandoned(&self) -> bool {
@@ -118,8 +132,6 @@ struct Queues {
     releaser: Option<Releaser>,
     /// Whether the driver has handed over its last group.
     is_closed: bool,
-    /// Whether a thread has panicked or the driver was abandoned. No further group is handled.
-    is_broken: bool,
 }
 
 impl Queues {
@@ -155,7 +167,6 @@ impl Pipeline {
             to_release: VecDeque::new(),
             releaser: Some(releaser),
             is_closed: false,
-            is_broken: false,
         };
         let mut pipeline = Pipeline {
             stages: Arc::new(Stages {
@@ -176,7 +187,7 @@ impl Pipeline {
     /// Queues a group without blocking. An error gives the group back: the threads have ended early.
     pub(super) fn hand_over(&self, group: Group) -> Result<(), Box<Group>> {
         let mut queues = lock(&self.stages.queues);
-        if queues.is_broken {
+        if self.stages.around.progress.is_broken() {
             return Err(Box::new(group));
         }
         queues.to_commit.push_back(group);
@@ -219,10 +230,13 @@ impl Drop for BreakOnEarlyExit<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() || self.0.around.progress.is_abandoned() {
             let mut queues = lock(&self.0.queues);
-            queues.is_broken = true;
+            self.0.around.progress.broken.store(true, Ordering::Release);
             queues.to_commit.clear();
             queues.to_release.clear();
             self.0.has_work.notify_all();
+            drop(queues);
+            // The driver may be waiting for a commit that will never end.
+            self.0.around.mailbox.poke();
         }
     }
 }
@@ -233,7 +247,7 @@ impl Stages {
     fn run(&self) {
         let _exit = BreakOnEarlyExit(self);
         let mut queues = lock(&self.queues);
-        while !queues.is_broken && !self.around.progress.is_abandoned() {
+        while !self.around.progress.is_broken() && !self.around.progress.is_abandoned() {
             let write_at = queues.releaser.as_ref().and_then(|it| it.write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
             let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());

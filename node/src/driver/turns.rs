@@ -492,10 +492,9 @@ impl Turns {
         }
     }
 
-    /// Whether everything stepped so far is durable and said.
+    /// Whether the writes of all steps so far are durable, and their messages and replies have been sent.
     fn nothing_under_way(&self) -> bool {
-        let released = self.around.progress.released.load(Ordering::Acquire);
-        self.open.is_empty() && released + 1 == self.open.number
+        self.open.is_empty() && self.around.progress.has_completed_before(&self.open)
     }
 
     /// Whether the pipeline takes the open group now: when the disk is idle, and a full group also during the previous sync. If not,
@@ -507,7 +506,8 @@ impl Turns {
         };
         let committed = &self.around.progress.committed;
         let has_room = || self.open.number - 1 - committed.load(Ordering::Acquire) < room;
-        if has_room() {
+        // A broken pipeline rejects the group, which shuts the node down.
+        if has_room() || self.around.progress.is_broken() {
             return true;
         }
         let may_have_tips = !self.listeners.is_empty() || self.is_listening;

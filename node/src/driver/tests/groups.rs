@@ -37,6 +37,22 @@ impl Observer for Probe {
     fn condition(&self, _condition: &Condition) {}
 }
 
+fn shared(
+    fixture: &Fixture,
+    outbound: Arc<dyn Outbound>,
+    observer: Arc<dyn Observer>,
+) -> PipelineShared {
+    PipelineShared {
+        node: NodeId(0),
+        store: fixture.store.clone(),
+        mailbox: Arc::new(Mailbox::new(0, 0)),
+        progress: Arc::default(),
+        outbound,
+        observer,
+        rules: DiskRules::default(),
+    }
+}
+
 /// A group with one write, and one message that carries the group's number.
 fn numbered_group(number: u64) -> Group {
     let mut group = Group::new(number, 0);
@@ -64,15 +80,7 @@ fn a_group_is_released_by_its_committer_while_the_other_thread_commits_later_gro
         sends,
         permits: Mutex::new(permits),
     });
-    let around = PipelineShared {
-        node: NodeId(0),
-        store: fixture.store.clone(),
-        mailbox: Arc::new(Mailbox::new(0, 0)),
-        progress: Arc::default(),
-        outbound: probe.clone(),
-        observer: probe,
-        rules: DiskRules::default(),
-    };
+    let around = shared(&fixture, probe.clone(), probe);
     let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
     let patience = Duration::from_secs(60);
 
@@ -98,4 +106,62 @@ fn a_group_is_released_by_its_committer_while_the_other_thread_commits_later_gro
     let order: Vec<u64> = sent.try_iter().map(|(number, _)| number).collect();
     assert_eq!(order, [2, 3, 4, 5, 6, 7, 8]);
     assert_eq!(around.progress.released.load(Ordering::Acquire), 8);
+}
+
+#[test]
+fn a_failed_group_does_not_count_as_completed() {
+    for (disk, is_completed) in [
+        (Disk::Works, true),
+        (Disk::Full(0), false),
+        (Disk::FailsToSync, false),
+    ] {
+        let fixture = Fixture::new();
+        fixture.store.set(disk);
+        let around = shared(
+            &fixture,
+            fixture.said.clone(),
+            Arc::new(PanicsOnCommit(false)),
+        );
+        let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
+        pipeline.hand_over(numbered_group(1)).unwrap();
+        pipeline.finish();
+        let progress = &around.progress;
+        assert_eq!(
+            progress.has_completed_before(&Group::new(2, 0)),
+            is_completed
+        );
+        assert!(
+            progress.has_completed_before(&Group::new(2, 1)),
+            "after a recovery"
+        );
+    }
+}
+
+struct PanicsOnCommit(bool);
+
+impl Observer for PanicsOnCommit {
+    fn note(&self, _note: Note) {}
+
+    fn group(&self, _group: &GroupStats) {
+        assert!(!self.0, "the test makes this commit panic");
+    }
+
+    fn sequence_synced(&self, _took: Duration) {}
+
+    fn condition(&self, _condition: &Condition) {}
+}
+
+#[test]
+fn a_panic_in_a_commit_marks_the_pipeline_as_broken() {
+    let fixture = Fixture::new();
+    let around = shared(
+        &fixture,
+        fixture.said.clone(),
+        Arc::new(PanicsOnCommit(true)),
+    );
+    let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
+    pipeline.hand_over(numbered_group(1)).unwrap();
+    pipeline.finish();
+    assert!(around.progress.is_broken());
+    assert_eq!(fixture.said.count("start_ask"), 0);
 }
