@@ -160,7 +160,9 @@ impl Outbound for Outboxes {
             body: Some(peer_frame::Body::Envelope(envelope_to_wire(envelope))),
         };
         let bytes = frame.encoded_len();
-        if bytes > MESSAGE_BYTES_MAX {
+        let id_bytes = ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes);
+        // The connection adds the difference of the request IDs, which can list both the removed and the added entries.
+        if bytes + 2 * id_bytes > MESSAGE_BYTES_MAX {
             self.metrics.message(to, Direction::Oversized, kind, bytes);
             self.oversized.note(to, kind, bytes);
             return;
@@ -168,7 +170,7 @@ impl Outbound for Outboxes {
         let parcel = Parcel {
             frame,
             kind,
-            bytes: bytes + ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes),
+            bytes: bytes + id_bytes,
             request_ids: ids.map(|ids| QueuedRequestIds {
                 ids,
                 crossings: crossings.iter().map(|it| it.sent_bytes.clone()).collect(),
