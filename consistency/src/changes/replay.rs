@@ -89,12 +89,16 @@ impl ChangeReader<'_> {
         })?;
         let earlier = Hlc::from_ms(hlc.ms().saturating_sub(CONCURRENT_WITHIN_MS));
         let mut forgotten = self.resolved.retired.min(earlier);
-        // A write from a region that was cut off can lose to an old tombstone, which is then still stored.
-        if forgotten > Hlc::ZERO
-            && let Some(ended) = self.record(&change.row)?.and_then(|it| it.ends())
-            && ended <= forgotten
-        {
-            forgotten = Hlc::ZERO;
+        // A write from a region that was cut off can lose to an old tombstone. That tombstone is then still stored, or the row is
+        // absent although the write is too recent to have been collected.
+        if forgotten > Hlc::ZERO {
+            let has_lost = match self.record(&change.row)? {
+                Some(record) => record.ends().is_some_and(|ended| ended <= forgotten),
+                None => self.resolved.retired < hlc,
+            };
+            if has_lost {
+                forgotten = Hlc::ZERO;
+            }
         }
         let logged = LoggedChange::new(row, change.state.clone(), hlc, forgotten);
         self.changes.push(RowChange {
@@ -149,7 +153,8 @@ impl RowState {
         if self.was_collected_before(change) {
             *self = RowState::from_change(change);
         } else if self.state.merge(&change.state) {
-            self.changed = self.changed.max(change.logged);
+            // This can move the time back: a full backup may hold a later write, which the replay will reach again.
+            self.changed = change.logged;
             self.replayed = self.replayed.max(change.logged);
         }
     }
@@ -239,6 +244,15 @@ mod tests {
                 assert_eq!(row.state(), expected, "{forgotten_ms}");
             }
         }
+    }
+
+    #[test]
+    fn replay_keeps_a_write_that_the_full_backup_read_after_a_collection() {
+        let put = register(0, 900_000, Some("again"));
+        let mut row = RowState::from_full_backup(put.clone(), 500);
+        row.apply(&change(register(3, 1000, None), 1000, 0));
+        row.apply(&change(put.clone(), 900_000, 1000));
+        assert_eq!(row.into_state(), put);
     }
 
     #[test]
