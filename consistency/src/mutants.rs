@@ -599,6 +599,8 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
+    /// Repair keeps rejecting a peer's rows after an interrupted tombstone collection has left the peer with a lower watermark.
+    WatermarksNotAligned: Script("repair_aligns_the_watermarks_of_an_interrupted_collection");
     /// An acceptor does not store one of the pages of request IDs that a write has changed.
     RequestIdPageNotRewritten: Stories("request_ids");
     /// A shard transfer copies accepted values without the request IDs that are stored in pages.

@@ -177,7 +177,7 @@ impl Replica {
     }
 
     /// Whether all replicas of a shard are there and stay, so that something can be forgotten.
-    fn may_collect(&self, now: Now, shard: ShardId) -> bool {
+    pub(super) fn may_collect(&self, now: Now, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
         };

@@ -815,7 +815,7 @@ impl Replica {
             if !self.rules.broken(Mutant::RefusedForGood) {
                 self.compare_again(turn.now.monotonic, from, shard);
             }
-            return;
+            return self.align_watermarks(turn, shard);
         }
         // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a transfer does,
         // where it is newer and the own one may really be what the sender has forgotten.

@@ -17,6 +17,10 @@
 //! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
+//! An interrupted collection can leave the replicas with different `retired` watermarks and no tombstone for a later collection. A
+//! replica rejects old rows from a peer with a lower watermark, which would block repair. Repair then starts a collection without
+//! rows, which only raises the watermark on all replicas.
+//!
 //! Two more rules keep a removed row from returning:
 //!
 //! - The log entries that all replicas had applied are truncated, so a node that lost its data cannot replay an old
@@ -70,6 +74,8 @@ struct CollectionRound {
     awaited: BTreeSet<NodeId>,
     /// Of which rows everybody who answered has said that he holds just them.
     same: Vec<bool>,
+    /// Whether the collection only aligns the watermarks.
+    began_empty: bool,
     logged: BTreeMap<Origin, Seq>,
     /// In which start everybody was when it began: who lost its disk since has forgotten what it said.
     starts: Vec<u64>,
@@ -169,13 +175,37 @@ impl Replica {
             });
         }
         self.absorb_deletions(turn, unsettled);
-        if tombstones.is_empty() {
-            return;
+        if !tombstones.is_empty() {
+            self.begin_round(turn, shard, tombstones, promised);
         }
+    }
+
+    /// Starts a collection without rows, because a peer's `retired` watermark is lower than this replica's. Nothing happens while a
+    /// recent collection may still raise the peer's watermark. The caller tries again as long as the difference lasts.
+    pub(crate) fn align_watermarks(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        let ends_ms = self.retired_in(shard).ms().saturating_add(COLLECT_ROUND_MS);
+        if self.maintenance.collection.round.is_none()
+            && self.votes()
+            && self.may_collect(turn.now, shard)
+            && !self.rules.broken(Mutant::WatermarksNotAligned)
+            && ends_ms < self.clock.moment(turn.now).ms()
+        {
+            self.begin_round(turn, shard, Vec::new(), Ballot::ZERO);
+        }
+    }
+
+    fn begin_round(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        tombstones: Vec<Tombstone>,
+        promised: Ballot,
+    ) {
         let now = turn.now.monotonic;
         let mut round = CollectionRound {
             awaited: self.others_of(shard),
             same: vec![true; tombstones.len()],
+            began_empty: tombstones.is_empty(),
             logged: BTreeMap::new(),
             starts: self.starts_in(shard),
             again_at: now,
@@ -343,7 +373,7 @@ impl Replica {
         let shard = round.ask.shard;
         round.narrow();
         let same = self.leaves_out(&round.ask) && round.starts == self.starts_in(shard);
-        if round.ask.rows.is_empty() || !same {
+        if (round.ask.rows.is_empty() && !round.began_empty) || !same {
             return;
         }
         if round.ask.step == Step::Agree {
