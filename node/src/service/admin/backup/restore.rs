@@ -18,6 +18,7 @@ use hansa_consistency::topology::{Keyspace, ValueType};
 use hansa_consistency::value::{Restorer, State};
 use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::access::Asker;
 use crate::driver::plain;
@@ -32,6 +33,9 @@ const PROGRESS_ROW: &[u8] = b"restore";
 
 /// The staleness bound for reading a quota. An undo waits this long first, so it sees what any earlier attempt has taken.
 const QUOTA_STALENESS: Duration = Duration::from_secs(2);
+
+/// How long one request has the sole right to lower a quota. It outlasts that request, and any request that read the quota before it.
+const QUOTA_LEASE: Duration = Duration::from_millis(DEADLINE_MAX_MS + 5000);
 
 /// The number of shards that are checked for rows concurrently.
 const SHARDS_AT_ONCE: usize = 64;
@@ -420,11 +424,30 @@ impl Edge {
         let (Ok(old), Ok(new)) = (before.map_or(Ok(0), State::total), after.total()) else {
             return Ok(UndoOutcome::Irreversible);
         };
+        self.lease_quota(&row, to.deadline).await?;
         let take = Command::Increment(row, old - new);
         match self.ask(plain(take, Level::Eventual, 0, to.deadline)).await {
             Ok(_) => Ok(UndoOutcome::PutBack),
             Err(failure) if failure.is(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
             Err(failure) => Err(failure),
+        }
+    }
+
+    /// Fails if another request may be lowering the quota. Both would have read the same total, so both would take from it.
+    async fn lease_quota(&self, row: &Row, deadline: Duration) -> Result<(), Failure> {
+        let name = format!("undo/{:032x}", xxh3_128(row.as_bytes()));
+        let lease = Row::internal(row.shard(), name.as_bytes());
+        let acquire = Command::CompareAndSet(lease, Expect::Absent, Some(Bytes::from("held")));
+        let acquire = Request {
+            ttl: Some(QUOTA_LEASE),
+            ..plain(acquire, Level::Strong, 0, deadline)
+        };
+        match self.ask(acquire).await {
+            Err(held) if held.is(Reason::ConditionFailed) => Err(Failure::refused(
+                Reason::Overloaded,
+                "another undo is lowering the same quota; retry in a minute",
+            )),
+            outcome => outcome.map(drop),
         }
     }
 
