@@ -137,7 +137,11 @@ async fn find_jobs(
         earlier.push(found);
     }
     let mut records = earlier.iter().flatten().map(|(_, record)| record);
-    let time_ms = match records.find(|it| it.requested == at.text) {
+    // After a restore has finished, `latest` or `10m ago` means a newer time, which the keyspace does not hold.
+    let is_finished = earlier
+        .iter()
+        .all(|it| it.as_ref().is_some_and(|(_, record)| record.is_complete));
+    let time_ms = match records.find(|it| !is_finished && it.requested == at.text) {
         Some(record) => record.goal.time_ms,
         None => {
             let time = at.resolve(now_ms())?;

@@ -27,7 +27,7 @@ pub(super) struct Counts {
 #[derive(Serialize, Deserialize, Clone, Debug)]
 pub(super) struct Record {
     pub(super) goal: Goal,
-    /// The time as the user wrote it. A command with the same text resumes at the same instant.
+    /// The time as the user wrote it. A command with the same text resumes an unfinished restore at the same instant.
     pub(super) requested: String,
     /// All rows up to this key have been written. Empty at the start and at the end.
     pub(super) position: Vec<u8>,

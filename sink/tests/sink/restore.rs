@@ -246,6 +246,7 @@ async fn restore_and_undo_bring_back_every_type() {
             format!("restore archive set --at {to} --into set-old"),
             "already holds a restore",
         ),
+        (latest.to_owned(), "already holds a restore"),
         (at("2999-01-01T00:00:00Z"), "in the future"),
         (at("2020-01-01T00:00"), "2020-01-01 00:00:00.000 +01:00"),
         (at("2020-07-01T00:00"), "2020-06-30T22:00:00"),
@@ -262,7 +263,9 @@ async fn restore_and_undo_bring_back_every_type() {
 
     let others = ["counter", "quota", "set", "map", "multi", "bundle"];
     let undo_others = |words| others.map(|it| (format!("{} --yes", undo(it)), words));
-    check_all(&world, 0, &undo_others("done: "));
+    // Two concurrent commands must not both lower a quota.
+    let twice = [undo_others("plan: "), undo_others("plan: ")].concat();
+    check_all(&world, 0, &twice[..others.len() + 2]);
     check_all(&world, 0, &undo_others("put back 0 rows, remove 0 rows"));
     for (name, expected) in TYPES.iter().zip(&before) {
         if others.contains(name) {
