@@ -38,6 +38,16 @@ class RepairStart(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     REPAIR_START_UNSPECIFIED: _ClassVar[RepairStart]
     REPAIR_START_MEND: _ClassVar[RepairStart]
     REPAIR_START_COMPARE: _ClassVar[RepairStart]
+
+class UndoOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    UNDO_OUTCOME_UNSPECIFIED: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_PUT_BACK: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_REMOVED: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_UNCHANGED: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_WRITTEN_LATER: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_ERASED: _ClassVar[UndoOutcome]
+    UNDO_OUTCOME_IRREVERSIBLE: _ClassVar[UndoOutcome]
 STANDING_UNSPECIFIED: Standing
 STANDING_ASKING: Standing
 STANDING_VOTING: Standing
@@ -55,6 +65,13 @@ DECIDER_TIE: Decider
 REPAIR_START_UNSPECIFIED: RepairStart
 REPAIR_START_MEND: RepairStart
 REPAIR_START_COMPARE: RepairStart
+UNDO_OUTCOME_UNSPECIFIED: UndoOutcome
+UNDO_OUTCOME_PUT_BACK: UndoOutcome
+UNDO_OUTCOME_REMOVED: UndoOutcome
+UNDO_OUTCOME_UNCHANGED: UndoOutcome
+UNDO_OUTCOME_WRITTEN_LATER: UndoOutcome
+UNDO_OUTCOME_ERASED: UndoOutcome
+UNDO_OUTCOME_IRREVERSIBLE: UndoOutcome
 
 class HotKeysRequest(_message.Message):
     __slots__ = ()
@@ -596,3 +613,109 @@ class MergePageReply(_message.Message):
     ROWS_FIELD_NUMBER: _ClassVar[int]
     rows: int
     def __init__(self, rows: _Optional[int] = ...) -> None: ...
+
+class ReadLogRequest(_message.Message):
+    __slots__ = ("keyspace", "cursor")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    cursor: str
+    def __init__(self, keyspace: _Optional[str] = ..., cursor: _Optional[str] = ...) -> None: ...
+
+class ReadLogReply(_message.Message):
+    __slots__ = ("changes", "cursor", "more", "through_ms", "waits_for", "lost")
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    THROUGH_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    changes: ShardPage
+    cursor: str
+    more: bool
+    through_ms: int
+    waits_for: _containers.RepeatedScalarFieldContainer[str]
+    lost: _containers.RepeatedCompositeFieldContainer[LostWrites]
+    def __init__(self, changes: _Optional[_Union[ShardPage, _Mapping]] = ..., cursor: _Optional[str] = ..., more: bool = ..., through_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[str]] = ..., lost: _Optional[_Iterable[_Union[LostWrites, _Mapping]]] = ...) -> None: ...
+
+class LostWrites(_message.Message):
+    __slots__ = ("region", "from_ms", "to_ms")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    FROM_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_MS_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    from_ms: int
+    to_ms: int
+    def __init__(self, region: _Optional[str] = ..., from_ms: _Optional[int] = ..., to_ms: _Optional[int] = ...) -> None: ...
+
+class RestoreProgressRequest(_message.Message):
+    __slots__ = ("keyspace", "previous", "next")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    previous: bytes
+    next: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., previous: _Optional[bytes] = ..., next: _Optional[bytes] = ...) -> None: ...
+
+class RestoreProgressReply(_message.Message):
+    __slots__ = ("record", "is_in_use")
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    IS_IN_USE_FIELD_NUMBER: _ClassVar[int]
+    record: bytes
+    is_in_use: bool
+    def __init__(self, record: _Optional[bytes] = ..., is_in_use: bool = ...) -> None: ...
+
+class ArchivedRow(_message.Message):
+    __slots__ = ("key", "sort", "element", "state", "window_end_state")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    ELEMENT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_END_STATE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort: bytes
+    element: bytes
+    state: bytes
+    window_end_state: bytes
+    def __init__(self, key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., element: _Optional[bytes] = ..., state: _Optional[bytes] = ..., window_end_state: _Optional[bytes] = ...) -> None: ...
+
+class RestoreRowsRequest(_message.Message):
+    __slots__ = ("keyspace", "source_keyspace", "time_ms", "rows")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    source_keyspace: str
+    time_ms: int
+    rows: _containers.RepeatedCompositeFieldContainer[ArchivedRow]
+    def __init__(self, keyspace: _Optional[str] = ..., source_keyspace: _Optional[str] = ..., time_ms: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[ArchivedRow, _Mapping]]] = ...) -> None: ...
+
+class RestoreRowsReply(_message.Message):
+    __slots__ = ("restored", "erased")
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
+    ERASED_FIELD_NUMBER: _ClassVar[int]
+    restored: int
+    erased: int
+    def __init__(self, restored: _Optional[int] = ..., erased: _Optional[int] = ...) -> None: ...
+
+class UndoRowsRequest(_message.Message):
+    __slots__ = ("keyspace", "from_ms", "to_ms", "plan_only", "rows")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    FROM_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_MS_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    from_ms: int
+    to_ms: int
+    plan_only: bool
+    rows: _containers.RepeatedCompositeFieldContainer[ArchivedRow]
+    def __init__(self, keyspace: _Optional[str] = ..., from_ms: _Optional[int] = ..., to_ms: _Optional[int] = ..., plan_only: bool = ..., rows: _Optional[_Iterable[_Union[ArchivedRow, _Mapping]]] = ...) -> None: ...
+
+class UndoRowsReply(_message.Message):
+    __slots__ = ("outcomes",)
+    OUTCOMES_FIELD_NUMBER: _ClassVar[int]
+    outcomes: _containers.RepeatedScalarFieldContainer[UndoOutcome]
+    def __init__(self, outcomes: _Optional[_Iterable[_Union[UndoOutcome, str]]] = ...) -> None: ...
