@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use hansa_backup::encryption::Key;
@@ -18,6 +18,9 @@ use crate::clock::format_time;
 
 /// The version of the catalog, the layout and the segments.
 const FORMAT: u32 = 1;
+
+/// The maximum size of a catalog, plan or manifest. A wrong file must not fill the memory.
+pub(super) const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 const TEXT: TextFormat = TextFormat::new("archive", FORMAT);
 
@@ -83,6 +86,8 @@ pub(crate) struct Full {
     pub(crate) plan_id: u64,
     /// The time at which the backup was begun, for the schedule.
     pub(crate) scheduled_ms: u64,
+    /// Whether the backup was taken outside the schedule, because the change stream was paused.
+    pub(crate) is_extra: bool,
     /// The backup contains every change up to this time.
     pub(crate) started_ms: u64,
     /// The backup contains no change after this time.
@@ -135,7 +140,13 @@ impl Catalog {
     }
 
     pub(crate) fn encode(&self) -> anyhow::Result<String> {
-        Ok(TEXT.encode(FORMAT, self)?)
+        let text = TEXT.encode(FORMAT, self)?;
+        ensure!(
+            text.len() as u64 <= TEXT_BYTES_MAX,
+            "the catalog would exceed {TEXT_BYTES_MAX} bytes and be unreadable, so nothing was committed: lower `keep`, or raise \
+             `full_every`"
+        );
+        Ok(text)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> anyhow::Result<Catalog> {

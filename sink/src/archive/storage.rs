@@ -11,16 +11,13 @@ use hansa_backup::format::{Note, ShardDecoder, StoredPage};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore};
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, TEXT_BYTES_MAX};
 use super::layout;
 use crate::backoff::Backoff;
 use crate::store::{self, is_outage};
 
 /// The size of one read request. A slow consumer therefore holds no request open.
 const CHUNK_BYTES: u64 = 4 << 20;
-
-/// The maximum size of a catalog, plan or manifest. A wrong file must not fill the memory.
-const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// How often a read is tried during an outage. The attempts span 8 to 16 seconds.
 const READ_ATTEMPTS: usize = 6;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use hansa_client::Error;
 use hansa_client::admin::{KeyspaceInfo, ReadLogReply, ShardPage, ShardPages};
+use hansa_client::{Error, ErrorKind};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
@@ -38,7 +38,7 @@ pub(super) struct Survey {
 
 /// The reason why no node returned changes.
 pub(super) enum LogError {
-    /// A node can never serve the cursor, and no other node has served it. The text explains the resulting gap.
+    /// A node can never serve the cursor, and no other responding node may be able to. The text explains the resulting gap.
     CursorRejected(&'static str),
     Unavailable(anyhow::Error),
 }
@@ -47,6 +47,8 @@ pub(super) enum LogError {
 pub(super) struct Snapshot {
     /// The snapshot contains no change after this time.
     pub(super) complete_ms: u64,
+    /// The keyspace's definition at the node, after the snapshot was taken.
+    pub(super) keyspace: Option<KeyspaceInfo>,
     pub(super) pages: BoxStream<'static, anyhow::Result<ShardPage>>,
 }
 
@@ -100,17 +102,30 @@ impl LiveCluster {
 
 /// Keeps the most informative error of several nodes.
 #[derive(Default)]
-struct Failures(Option<Error>);
+struct Failures {
+    error: Option<Error>,
+    /// Whether one of the nodes may be able to serve the call later.
+    is_temporary: bool,
+}
 
 impl Failures {
     fn add(&mut self, error: Error) {
-        if self.0.as_ref().is_none_or(|it| it.reason() == "NOT_HERE") {
-            self.0 = Some(error);
+        let is_permanent = matches!(
+            error.kind(),
+            ErrorKind::Invalid | ErrorKind::Denied | ErrorKind::Corrupt
+        );
+        self.is_temporary |= !is_permanent && error.reason() != "NOT_HERE";
+        if self
+            .error
+            .as_ref()
+            .is_none_or(|it| it.reason() == "NOT_HERE")
+        {
+            self.error = Some(error);
         }
     }
 
     fn into_error(self) -> anyhow::Error {
-        match self.0 {
+        match self.error {
             None => anyhow!("no up-to-date node that stores the keyspace is responding"),
             Some(error) if error.reason() == "NOT_SERVED" => anyhow::Error::from(error)
                 .context("the nodes do not support continuous backup: upgrade the cluster"),
@@ -172,8 +187,8 @@ impl Cluster for LiveCluster {
             }
         }
         stalled.ok_or_else(|| match rejected {
-            Some(reason) => LogError::CursorRejected(reason),
-            None => LogError::Unavailable(failures.into_error()),
+            Some(reason) if !failures.is_temporary => LogError::CursorRejected(reason),
+            _ => LogError::Unavailable(failures.into_error()),
         })
     }
 
@@ -216,7 +231,9 @@ async fn snapshot(
     let pages = admin.read_shard(keyspace, shard).await?;
     // The node took its snapshot before it responded. It accepts no entry that is further ahead of its clock than this bound.
     let clock = Hlc(node.admin.status().await?.server_hlc);
+    let mut keyspaces = node.admin.topology().await?.keyspaces.into_iter();
     Ok(Some(Snapshot {
+        keyspace: keyspaces.find(|it| it.name == keyspace),
         complete_ms: clock.ms() + CLOCK_AHEAD_MAX_MS,
         pages: stream::try_unfold(pages, next_page).boxed(),
     }))

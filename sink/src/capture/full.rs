@@ -11,6 +11,7 @@ use futures::TryStreamExt as _;
 use futures::stream::FuturesOrdered;
 use hansa_backup::encryption::Key;
 use hansa_backup::format::{MANIFEST, Manifest, Note, PLAN, Plan, Shard, ShardEncoder, TextFormat};
+use hansa_client::admin::KeyspaceInfo;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt as _};
 
@@ -45,12 +46,11 @@ impl<C: Cluster> FullBackup<C> {
     /// Writes all files, and returns the completed entry for the catalog.
     pub(super) async fn take(self) -> anyhow::Result<Full> {
         let (survey, keyspace) = (self.job.cluster.survey().await?, &self.chain.keyspace);
-        let current = survey.keyspaces.iter().find(|it| it.name == keyspace.name);
-        ensure!(
-            current
-                .is_some_and(|it| it.shards == keyspace.shards && it.r#type == keyspace.value_type),
-            "the keyspace was dropped"
-        );
+        let near = survey.near;
+        self.check_keyspace(
+            survey.keyspaces.iter().find(|it| it.name == keyspace.name),
+            &near,
+        )?;
         let mut plan = Plan::new(
             survey.cluster_id,
             survey.incarnations,
@@ -67,7 +67,7 @@ impl<C: Cluster> FullBackup<C> {
             while running.len() < SHARDS_AT_ONCE
                 && let Some(shard) = shards.next()
             {
-                running.push_back(self.save(shard, plan.id));
+                running.push_back(self.save(shard, plan.id, &near));
             }
             let Some((note, shard_complete_ms)) = running.try_next().await? else {
                 break;
@@ -88,12 +88,34 @@ impl<C: Cluster> FullBackup<C> {
         })
     }
 
+    /// Shards are read by the keyspace's name, and the keyspace can be replaced or restricted at any time.
+    fn check_keyspace(
+        &self,
+        current: Option<&KeyspaceInfo>,
+        near: &[String],
+    ) -> anyhow::Result<()> {
+        let expected = &self.chain.keyspace;
+        let current =
+            current.filter(|it| it.shards == expected.shards && it.r#type == expected.value_type);
+        let current = current.context("the keyspace was dropped")?;
+        ensure!(
+            !current.restricted || near.iter().any(|it| current.regions.contains(it)),
+            "the keyspace is now restricted to other regions"
+        );
+        Ok(())
+    }
+
     fn path(&self, file: &str) -> Path {
         layout::full_file(&self.chain, &self.full, file)
     }
 
     /// Saves one shard. Returns its note, and the time after which it contains no change.
-    async fn save(&self, shard: Shard, plan_id: u64) -> anyhow::Result<(Note, u64)> {
+    async fn save(
+        &self,
+        shard: Shard,
+        plan_id: u64,
+        near: &[String],
+    ) -> anyhow::Result<(Note, u64)> {
         let (mut backoff, mut attempt) = (Backoff::default(), 0);
         loop {
             let mut upload = Upload {
@@ -101,7 +123,7 @@ impl<C: Cluster> FullBackup<C> {
                 multipart: None,
                 parts: 0,
             };
-            let error = match self.copy(&shard, plan_id, attempt, &mut upload).await {
+            let error = match self.copy(&shard, plan_id, near, attempt, &mut upload).await {
                 // This is not retried with other contents, because a failed request may still create the file.
                 Ok((rest, note, complete_ms)) => {
                     upload.finish(&self.job, rest).await?;
@@ -127,6 +149,7 @@ impl<C: Cluster> FullBackup<C> {
         &self,
         shard: &Shard,
         plan_id: u64,
+        near: &[String],
         attempt: usize,
         upload: &mut Upload,
     ) -> anyhow::Result<(Vec<u8>, Note, u64)> {
@@ -135,6 +158,7 @@ impl<C: Cluster> FullBackup<C> {
             .cluster
             .read_shard(&shard.keyspace, shard.index, self.full.started_ms, attempt)
             .await?;
+        self.check_keyspace(snapshot.keyspace.as_ref(), near)?;
         let file = shard.file();
         let mut encoder = ShardEncoder::new(Vec::new(), file.clone(), plan_id)?;
         while let Some(page) = snapshot.pages.try_next().await? {

@@ -30,6 +30,21 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
                 .map(|it| it.id),
         );
     }
+    // The chain before a gap is the record of that gap, so it stays while the gap overlaps the window.
+    for name in catalog.keyspaces() {
+        let gaps = catalog.gaps(name);
+        for gap in gaps
+            .iter()
+            .filter(|it| it.to_ms.is_some_and(|to_ms| to_ms > cutoff_ms))
+        {
+            let chains = catalog.chains_of(name).into_iter();
+            protected.extend(
+                chains
+                    .filter(|it| it.through_ms == gap.from_ms)
+                    .map(|it| it.id),
+            );
+        }
+    }
     let is_needed = |chain: &Chain| {
         protected.contains(&chain.id)
             || chain.through_ms >= cutoff_ms
@@ -48,6 +63,11 @@ pub(super) fn expire(catalog: &mut Catalog, cutoff_ms: u64, selected: &[&str]) -
 /// Removes the full backups that a later one replaces for every time from the cutoff on, and the segments before the remaining ones.
 fn trim(chain: &mut Chain, cutoff_ms: u64) -> bool {
     let before = (chain.fulls.len(), chain.first_segment);
+    // Each full backup replaces the earlier extra ones, unless the stream has reached them.
+    let (newest, through_ms) = (chain.fulls.last().map(|it| it.id), chain.through_ms);
+    chain
+        .fulls
+        .retain(|it| !it.is_extra || it.complete_ms <= through_ms || Some(it.id) == newest);
     let newest_by = |time_ms: u64| {
         chain
             .fulls

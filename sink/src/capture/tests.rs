@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{LogError, Snapshot};
 use super::*;
 use crate::archive::layout::DataFile;
-use crate::archive::{Archive, inspect};
+use crate::archive::{Archive, Chain, Full, inspect};
 
 const CLUSTER: ClusterId = ClusterId(7);
 const KEYSPACE: &str = "stock";
@@ -40,6 +40,8 @@ struct Conditions {
     /// The stable time does not pass this time.
     paused_at_ms: Option<u64>,
     is_cut_off: bool,
+    /// Whether the nodes that serve shards know the keyspace as restricted to another region.
+    is_restricted: bool,
     history_from_ms: u64,
     idle_from_ms: Option<u64>,
     lost: Vec<LostWrites>,
@@ -153,7 +155,12 @@ impl Cluster for Model {
         if (shard, attempt) == (0, 0) {
             pages.push(Err(anyhow::anyhow!("the first node always fails")));
         }
+        let restricted = self.conditions().is_restricted;
         Ok(Snapshot {
+            keyspace: Some(KeyspaceInfo {
+                restricted,
+                ..keyspace(KEYSPACE, "counter")
+            }),
             complete_ms,
             pages: stream::iter(pages).boxed(),
         })
@@ -467,6 +474,75 @@ async fn writer_in_a_region_that_is_cut_off_yields_to_a_standby() {
     pass(90).await;
     assert!(standby.health.backup().is_writer);
     assert!(world.at_risk(&world.check().await) < 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_cursor_does_not_end_the_chain_without_a_quorum() {
+    let world = World::new();
+    let _instance = world.start();
+    pass(45).await;
+    world.model.conditions().is_cut_off = true;
+    pass(15).await;
+    world.model.conditions().history_from_ms = u64::MAX;
+    pass(100).await;
+    *world.model.conditions() = Conditions::default();
+    pass(40).await;
+    let catalog = world.check().await;
+    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_stream_starts_extra_full_backups_and_keeps_the_newest() {
+    let mut world = World::new();
+    world.settings.full_every = Duration::from_secs(86_400);
+    world.settings.keep = world.settings.full_every;
+    let instance = world.start();
+    pass(45).await;
+    let paused_ms = world.model.now_ms();
+    world.model.conditions().paused_at_ms = Some(paused_ms);
+    for _ in 0..3 {
+        pass(630).await;
+        assert!(instance.health.backup().full_ms + 200_000 > world.model.now_ms());
+        let fulls = world.check().await.chains.remove(0).fulls;
+        assert!(fulls.len() == 2 && fulls[1].is_extra, "{fulls:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_backup_stores_no_shard_of_a_keyspace_that_became_restricted() {
+    let world = World::new();
+    world.model.conditions().is_restricted = true;
+    let _instance = world.start();
+    for _ in 0..10 {
+        pass(10).await;
+        assert!(
+            world
+                .files()
+                .await
+                .iter()
+                .all(|it| it.extension() != Some("rows"))
+        );
+    }
+}
+
+#[test]
+fn gap_is_kept_while_it_overlaps_the_window() {
+    let mut catalog = Catalog::new("home".to_owned(), None);
+    for (id, complete_ms, through_ms) in [(1, 10, 20), (2, 600, 900)] {
+        let mut chain = Chain::new(id);
+        chain.define(&keyspace(KEYSPACE, "counter"));
+        chain.through_ms = through_ms;
+        chain.fulls.push(Full {
+            complete_ms,
+            ..Full::default()
+        });
+        catalog.chains.push(chain);
+    }
+    catalog.chains[0].ended = Some("the history ran out".to_owned());
+    for (cutoff_ms, gaps) in [(599, 1), (600, 0)] {
+        retention::expire(&mut catalog, cutoff_ms, &[KEYSPACE]);
+        assert_eq!(catalog.gaps(KEYSPACE).len(), gaps);
+    }
 }
 
 #[tokio::test(start_paused = true)]

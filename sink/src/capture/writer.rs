@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hansa_client::admin::KeyspaceInfo;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use super::changes::{self, Batch, Position};
@@ -30,6 +30,12 @@ const FULLS_AT_ONCE: usize = 2;
 
 /// A chain ends after its cursor was rejected in this many intervals. The nodes with a longer history may be restarting.
 const REJECTIONS_MAX: u32 = 3;
+
+/// An extra full backup is due when the stream has been paused for this long, because nothing else saves new writes then.
+const PAUSED_AFTER_MS: u64 = 120_000;
+
+/// The shortest time from the start of any full backup to the start of an extra one.
+const EXTRA_FULL_EVERY_MS: u64 = 600_000;
 
 /// The pause after a failed sweep, which lists the whole archive.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
@@ -59,6 +65,7 @@ enum Event {
     },
     FullEnded {
         chain: u64,
+        id: u64,
         outcome: anyhow::Result<Full>,
     },
     Swept(anyhow::Result<()>),
@@ -74,6 +81,8 @@ pub(super) struct Writer<C> {
     survey_trouble: Option<String>,
     progress: BTreeMap<String, Progress>,
     tasks: JoinSet<Event>,
+    /// The task of each unfinished full backup, by the ID of its chain.
+    fulls: BTreeMap<u64, AbortHandle>,
     copies: Arc<Semaphore>,
     is_surveying: bool,
     is_sweeping: bool,
@@ -94,6 +103,7 @@ impl<C: Cluster> Writer<C> {
             survey_trouble: None,
             progress: BTreeMap::new(),
             tasks: JoinSet::new(),
+            fulls: BTreeMap::new(),
             copies: Arc::new(Semaphore::new(COPIES_AT_ONCE)),
             is_surveying: false,
             is_sweeping: false,
@@ -112,6 +122,7 @@ impl<C: Cluster> Writer<C> {
                 self.start_copy(keyspace);
             }
             while self.is_copying() && self.handle_next(began + every / 2).await? {}
+            self.cancel_obsolete_fulls();
             self.start_due_fulls();
             if std::mem::take(&mut self.has_news) && !self.commit().await? {
                 return Ok(());
@@ -130,7 +141,11 @@ impl<C: Cluster> Writer<C> {
         let event = tokio::select! {
             biased;
             () = sleep_until(deadline) => return Ok(false),
-            Some(event) = self.tasks.join_next() => event?,
+            Some(event) = self.tasks.join_next() => event,
+        };
+        let event = match event {
+            Err(error) if error.is_cancelled() => return Ok(true),
+            event => event?,
         };
         match event {
             Event::Surveyed(outcome) => self.on_surveyed(outcome)?,
@@ -139,8 +154,8 @@ impl<C: Cluster> Writer<C> {
                 chain,
                 outcome,
             } => self.on_copied(*keyspace, chain, outcome?),
-            Event::FullEnded { chain, outcome } => {
-                self.on_full_ended(chain, outcome);
+            Event::FullEnded { chain, id, outcome } => {
+                self.on_full_ended(chain, id, outcome);
                 self.start_due_fulls();
             }
             Event::Swept(outcome) => self.on_swept(outcome),
@@ -287,6 +302,12 @@ impl<C: Cluster> Writer<C> {
             Err(LogError::Unavailable(error)) => {
                 progress.trouble = Some(format!("retrying after an error: {error:#}"));
             }
+            // The nodes that have the history may be on the other side of a partition, where a standby can reach them.
+            Err(LogError::CursorRejected(_)) if !self.has_quorum => {
+                progress.trouble = Some(
+                    "the nodes that can serve the backup's position are unreachable".to_owned(),
+                );
+            }
             Err(LogError::CursorRejected(reason)) => {
                 progress.trouble = Some(reason.to_owned());
                 progress.rejections += 1;
@@ -340,15 +361,45 @@ impl<C: Cluster> Writer<C> {
         }
     }
 
+    /// The time at which the next regular full backup of a chain is due.
+    fn scheduled_full_ms(&self, chain: &Chain) -> u64 {
+        let last = chain
+            .fulls
+            .iter()
+            .rfind(|it| !it.is_extra && it.id >= chain.outdated_before);
+        last.map_or(0, |it| {
+            it.scheduled_ms + self.job.settings.full_every.as_millis() as u64
+        })
+    }
+
+    /// Cancels the full backups of chains that have ended, and of keyspaces that this process may no longer read.
+    fn cancel_obsolete_fulls(&mut self) {
+        for chain in &mut self.lease.catalog.chains {
+            let is_readable = || {
+                self.selection
+                    .readable
+                    .iter()
+                    .any(|it| it.name == chain.keyspace.name)
+            };
+            if chain.unfinished.is_some() && (chain.ended.is_some() || !is_readable()) {
+                chain.unfinished = None;
+                if let Some(task) = self.fulls.remove(&chain.id) {
+                    task.abort();
+                }
+                self.sweep_at.get_or_insert_with(Instant::now);
+            }
+        }
+    }
+
     /// Returns the time at which a keyspace's next full backup became due, and its chain, if the backup can start now.
     fn due_full(&self, keyspace: &str) -> Option<(u64, u64)> {
         let (chain, progress) = (self.open_chain(keyspace)?, self.progress.get(keyspace)?);
-        let last = chain
-            .fulls
-            .last()
-            .filter(|it| it.id >= chain.outdated_before);
-        let interval_ms = self.job.settings.full_every.as_millis() as u64;
-        let due_ms = last.map_or(0, |it| it.scheduled_ms + interval_ms);
+        let mut due_ms = self.scheduled_full_ms(chain);
+        if self.clock_ms >= chain.through_ms + PAUSED_AFTER_MS
+            && let Some(last) = chain.fulls.last()
+        {
+            due_ms = due_ms.min(last.scheduled_ms + EXTRA_FULL_EVERY_MS);
+        }
         // A restore replays the changes from the chain's position on, so the position should be recent.
         let can_start = progress.is_caught_up
             && chain.unfinished.is_none()
@@ -366,6 +417,9 @@ impl<C: Cluster> Writer<C> {
             let Some((_, id)) = due.filter_map(|it| self.due_full(&it.name)).min() else {
                 return;
             };
+            let mut chains = self.lease.catalog.chains.iter();
+            let is_extra =
+                chains.any(|it| it.id == id && self.scheduled_full_ms(it) > self.clock_ms);
             let catalog = &mut self.lease.catalog;
             let full_id = catalog.take_id();
             let Some(chain) = catalog.chains.iter_mut().find(|it| it.id == id) else {
@@ -375,6 +429,7 @@ impl<C: Cluster> Writer<C> {
                 id: full_id,
                 term: catalog.term,
                 scheduled_ms: self.clock_ms,
+                is_extra,
                 started_ms: chain.through_ms,
                 first_segment: chain.next_segment,
                 ..Full::default()
@@ -387,16 +442,18 @@ impl<C: Cluster> Writer<C> {
                 key: Arc::clone(&self.lease.key),
                 wrapped_key: catalog.key.clone(),
             };
-            self.tasks.spawn(async move {
+            let task = self.tasks.spawn(async move {
                 Event::FullEnded {
                     chain: id,
+                    id: full_id,
                     outcome: backup.take().await,
                 }
             });
+            self.fulls.insert(id, task);
         }
     }
 
-    fn on_full_ended(&mut self, chain: u64, outcome: anyhow::Result<Full>) {
+    fn on_full_ended(&mut self, chain: u64, id: u64, outcome: anyhow::Result<Full>) {
         let Some(chain) = self
             .lease
             .catalog
@@ -406,7 +463,11 @@ impl<C: Cluster> Writer<C> {
         else {
             return;
         };
-        chain.unfinished = None;
+        // The backup may have been cancelled just after it ended, and its files are then garbage.
+        if chain.unfinished.take_if(|it| it.id == id).is_none() {
+            return;
+        }
+        self.fulls.remove(&chain.id);
         let name = &chain.keyspace.name;
         let progress = self.progress.entry(name.clone()).or_default();
         match outcome {
