@@ -218,3 +218,11 @@ groups:
         annotations:
           summary: "Consumer {{ $labels.consumer }} ran out of retries for some changes and stored them as dead letters"
           runbook: docs/operate/runbooks.md#hansadeadletters
+      - alert: HansaBackupBehind
+        expr: "time() - max by (sink) (max_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[1d])) > 120"
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The newest restorable time of backup {{ $labels.sink }} is more than 2 minutes old"
+          runbook: docs/operate/runbooks.md#hansabackupbehind
