@@ -64,6 +64,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
     CrateRule {
         name: "hansa",
         ours: &[
+            "hansa-backup",
             "hansa-certs",
             "hansa-client",
             "hansa-node",

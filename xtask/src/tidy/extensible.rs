@@ -16,6 +16,9 @@ const FROZEN: &str = "compat/generated";
 /// Released types that exist only with the `mutants` feature, which the frozen programs do not cover.
 const RELEASED_WITH_MUTANTS: [(&str, &str); 1] = [("hansa-node", "UnknownRule")];
 
+/// Released types that are defined in another crate than the one that released them, which re-exports them.
+const RELEASED_ELSEWHERE: [(&str, &str); 1] = [("hansa-backup", "Provider")];
+
 /// The unpublished crates behind `hansa-jepsen`. They construct and match each other's types.
 const EXEMPT: [&str; 4] = [
     "hansa-jepsen-bench",
@@ -29,9 +32,10 @@ pub(crate) type Released = BTreeSet<(String, String)>;
 
 /// Reads the released items from the imports of the frozen programs.
 pub(crate) fn released(root: &Path) -> anyhow::Result<Released> {
-    let mut items = Released::from(
-        RELEASED_WITH_MUTANTS.map(|(package, name)| (package.to_owned(), name.to_owned())),
-    );
+    let listed = RELEASED_WITH_MUTANTS.into_iter().chain(RELEASED_ELSEWHERE);
+    let mut items: Released = listed
+        .map(|(package, name)| (package.to_owned(), name.to_owned()))
+        .collect();
     for file in fs::read_dir(root.join(FROZEN)).context(FROZEN)? {
         items.extend(imports(&fs::read_to_string(file?.path())?));
     }
