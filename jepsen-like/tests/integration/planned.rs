@@ -126,7 +126,10 @@ fn an_isolated_region_is_named_and_serves_eventual_but_no_strong_operations() {
             for record in history.iter().filter(inside) {
                 let ok = record.status == Status::Ok;
                 match record.level {
-                    Some(Level::Eventual) => assert!(ok, "{}", record.describe()),
+                    // A write that asks for another region's acknowledgment must wait for the link.
+                    Some(Level::Eventual) if record.ack_regions.is_none() => {
+                        assert!(ok, "{}", record.describe());
+                    }
                     // Every operation of a quorum in a region alone ends without one.
                     Some(Level::Strong) => assert!(!ok, "{}", record.describe()),
                     _ => {}
