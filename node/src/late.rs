@@ -161,7 +161,7 @@ impl LateRowMerger {
     async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
         loop {
             self.until_writable().await;
-            let deadline = self.driver.now().monotonic + Duration::from_millis(DEADLINE_MAX_MS);
+            let deadline = self.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
             let asked = self
                 .driver

@@ -191,7 +191,7 @@ impl Edge {
 
     /// A deadline so long from now.
     fn after(&self, time: Duration) -> Duration {
-        self.driver.now().monotonic + time
+        self.driver.monotonic() + time
     }
 
     /// Does something that may wait for a disk, on a thread that may.

@@ -373,7 +373,7 @@ impl Edge {
         options: &Options,
         room: &'a Semaphore,
     ) -> Result<SemaphorePermit<'a>, Failure> {
-        let left = options.deadline.saturating_sub(self.driver.now().monotonic);
+        let left = options.deadline.saturating_sub(self.driver.monotonic());
         // Of each key as many values may be there at once as wishes are asked for side by side.
         let racing = options.wishes.iter().filter(|wish| wish.races()).count();
         let values = (keys * racing.max(1)).min(BATCH_READS_MAX);

@@ -113,9 +113,7 @@ impl Edge {
     pub(super) async fn sweep_subject_keys(&self) {
         while self.security.safeguards.keys.is_some() {
             tokio::time::sleep(SUBJECT_KEY_LEASE).await;
-            self.security
-                .subject_keys
-                .sweep(self.driver.now().monotonic);
+            self.security.subject_keys.sweep(self.driver.monotonic());
         }
     }
 

@@ -229,7 +229,7 @@ impl Edge {
             limit: 1,
         });
         let within = Duration::from_millis(DEADLINE_DEFAULT_MS);
-        let deadline = self.driver.now().monotonic + within;
+        let deadline = self.driver.monotonic() + within;
         let reply = self.ask(plain(first_row, Level::Eventual, 0, deadline));
         Ok(reply.await?.receipt.staleness)
     }
@@ -263,7 +263,7 @@ impl Edge {
         let count = rows.len() as u32;
         let most = Duration::from_millis(DEADLINE_MAX_MS);
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
-        let deadline = self.driver.now().monotonic + within.min(most);
+        let deadline = self.driver.monotonic() + within.min(most);
         let _room = self.admin.backup_capacity.acquire().await;
         let merge = |(row, state)| self.merge_row(policy, deadline, row, cluster, state);
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();

@@ -132,7 +132,7 @@ impl metrics::Health for Edge {
 
     fn refresh(&self, metrics: &Metrics) {
         metrics.status(&self.driver.status());
-        let (gauges, now) = (&metrics.security, self.driver.now().monotonic);
+        let (gauges, now) = (&metrics.security, self.driver.monotonic());
         let version = self.access().version().unwrap_or(0) as i64;
         gauges
             .access_version

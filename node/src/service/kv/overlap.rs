@@ -81,7 +81,7 @@ impl Edge {
     /// Until there is an element, or none is left.
     async fn read_on(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
         while let Some(mut request) = set.next.take_if(|_| set.read.is_empty()) {
-            let left = deadline.checked_sub(self.driver.now().monotonic);
+            let left = deadline.checked_sub(self.driver.monotonic());
             let left = left.ok_or_else(changes::late)?;
             let page = self.members(request.clone(), Some(left)).await?;
             (set.read, request.page_token) = (page.elements.into(), page.next_page_token);

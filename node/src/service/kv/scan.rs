@@ -153,7 +153,7 @@ impl Edge {
             true => Position::start_of(query, 0, query.limit),
             false => Some(Position::from_token(token, query)?),
         };
-        let began = self.driver.now().monotonic;
+        let began = self.driver.monotonic();
         let halfway = began + options.deadline.saturating_sub(began) / 2;
         let (mut page, mut probe) = (Page::default(), FIRST_PROBE_ROWS);
         while let Some(position) = at.take() {
@@ -200,7 +200,7 @@ impl Edge {
             let ends_early = match query.select {
                 // These may need many reads. A page that ends early keeps their progress, which a missed deadline would lose.
                 RangeSelect::Count | RangeSelect::PartitionKeys => {
-                    self.driver.now().monotonic >= halfway
+                    self.driver.monotonic() >= halfway
                 }
                 // The rows of one key come from one read, so that a page never shows a part of an atomic write.
                 RangeSelect::Unspecified | RangeSelect::Keys => {

@@ -132,7 +132,7 @@ impl Edge {
                 ));
             };
             lanes[rank] = match outcome {
-                Ok(reply) => WishState::Answered(Box::new(reply), self.driver.now().monotonic),
+                Ok(reply) => WishState::Answered(Box::new(reply), self.driver.monotonic()),
                 Err(failure) => WishState::Missed(failure),
             };
         }
@@ -151,7 +151,7 @@ impl Edge {
                 WishState::Missed(failure) => missed.push(failure.reason),
                 WishState::Answered(mut reply, at) => {
                     // It may have been kept while a better one was waited for.
-                    let kept = self.driver.now().monotonic.saturating_sub(at);
+                    let kept = self.driver.monotonic().saturating_sub(at);
                     if reply.level != Level::Strong {
                         reply.receipt.staleness = reply.receipt.staleness.map(|it| it + kept);
                     }

@@ -395,11 +395,7 @@ impl Edge {
         row: &Row,
         deadline: Duration,
     ) -> Result<Option<Arc<SubjectKey>>, Failure> {
-        match self
-            .security
-            .subject_keys
-            .get(row, self.driver.now().monotonic)
-        {
+        match self.security.subject_keys.get(row, self.driver.monotonic()) {
             Some(key) => Ok(Some(key)),
             None => self.read_key(row, Level::Eventual, deadline).await,
         }
@@ -411,7 +407,7 @@ impl Edge {
         level: Level,
         deadline: Duration,
     ) -> Result<Option<Arc<SubjectKey>>, Failure> {
-        let began = self.driver.now().monotonic;
+        let began = self.driver.monotonic();
         let key = match self
             .ask(plain(Command::Get(row.clone()), level, 0, deadline))
             .await?

@@ -71,7 +71,7 @@ impl Edge {
                 || self
                     .security
                     .access
-                    .want_confirmation(self.driver.now().monotonic);
+                    .want_confirmation(self.driver.monotonic());
             let failed = is_wanted && self.confirm_rules().await.is_err();
             sleep(if failed {
                 ACCESS_ASKED_EVERY
@@ -85,7 +85,7 @@ impl Edge {
     /// Applies the newest rules that there are, durably. The staleness of a read here would not do: it grows while any one region
     /// is away.
     async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
-        let began = self.driver.now().monotonic;
+        let began = self.driver.monotonic();
         let (found, _) = self
             .document::<Rules>(Level::Strong, wire::budget(0, None)?)
             .await?;

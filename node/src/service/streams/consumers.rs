@@ -199,7 +199,7 @@ impl Edge {
         };
         let mut request = spec.changes(0, time.as_ref());
         (request.slices, request.keys_only) = (1, true);
-        let left = deadline.saturating_sub(self.driver.now().monotonic);
+        let left = deadline.saturating_sub(self.driver.monotonic());
         let mut cursor = self.changes(request, Some(left)).await?.cursor;
         if with_rows {
             cursor = self.with_rows(&spec.keyspace, cursor)?;

@@ -181,7 +181,7 @@ impl Edge {
 
     fn restore_deadline(&self, within: Option<Duration>) -> Duration {
         let most = Duration::from_millis(DEADLINE_MAX_MS);
-        self.driver.now().monotonic + within.map_or(most, wire::in_time).min(most)
+        self.driver.monotonic() + within.map_or(most, wire::in_time).min(most)
     }
 
     fn destination(

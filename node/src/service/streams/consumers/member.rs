@@ -217,7 +217,7 @@ impl Edge {
             match self.save(name, member, run, true).await {
                 Ok(Some(count)) => members = count.max(1),
                 Ok(None) => return Ok(()),
-                Err(failure) if self.driver.now().monotonic >= member.borrow().lease_until => {
+                Err(failure) if self.driver.monotonic() >= member.borrow().lease_until => {
                     return Err(failure);
                 }
                 Err(Failure { message, .. }) => tracing::debug!(
@@ -229,7 +229,7 @@ impl Edge {
             // All members write one register: so it is written about once a second, and seldom by two at once.
             let pause = (CONSUMER_SAVED_EVERY * members as u32).min(CONSUMER_RENEWED_EVERY);
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 4.0)).await;
-            let now = self.driver.now().monotonic;
+            let now = self.driver.monotonic();
             member.send_if_modified(|state| state.expire(now));
             let state = member.borrow();
             let is_out = state.windows.values().any(Window::is_out);

@@ -56,7 +56,7 @@ impl<'a> Pulling<'a> {
 impl Drop for Pulling<'_> {
     fn drop(&mut self) {
         self.member.send_if_modified(|state| {
-            (state.pulls, state.asked_at) = (state.pulls - 1, self.edge.driver.now().monotonic);
+            (state.pulls, state.asked_at) = (state.pulls - 1, self.edge.driver.monotonic());
             if !self.is_canceled(state) {
                 state.waiting.remove(&self.id);
             }
@@ -187,7 +187,7 @@ impl Edge {
         loop {
             let closing = self.streams.changes.closing.notified();
             self.takes_clients()?;
-            let (now, mut deliveries) = (self.driver.now().monotonic, Vec::new());
+            let (now, mut deliveries) = (self.driver.monotonic(), Vec::new());
             news.mark_unchanged();
             member.send_if_modified(|state| {
                 let any_late = state.expire(now);
@@ -256,7 +256,7 @@ impl Edge {
         let released = request.released.iter().map(|it| it.parse::<Handle>());
         let released = released.collect::<Result<Vec<_>, ()>>();
         let released = released.map_err(|()| invalid_handle("released"))?;
-        let now = self.driver.now().monotonic;
+        let now = self.driver.monotonic();
         let name = (request.keyspace.clone(), request.consumer.clone());
         if let Some(member) = self.streams.members.known(&name) {
             member.send_modify(|state| {
