@@ -23,7 +23,7 @@ use hansa_consistency::port::{Damaged, Family};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Scan};
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request, Scan};
 use hansa_consistency::topology::{Keyspace, Mixing};
 use hansa_consistency::value::State;
 use hansa_consistency::version::Ballot;
@@ -221,16 +221,8 @@ impl Edge {
 
     /// How much the shard may lack of what others hold. Refused while it is fetched from peers after a loss.
     async fn staleness_of(&self, shard: ShardId) -> Result<Option<Duration>, Failure> {
-        let to = shard.end().unwrap_or([u8::MAX; 4]);
-        let first_row = Command::Scan(Scan {
-            keyspace: shard.keyspace,
-            from: Bytes::copy_from_slice(&shard.prefix()),
-            to: Bytes::copy_from_slice(&to),
-            limit: 1,
-        });
-        let within = Duration::from_millis(DEADLINE_DEFAULT_MS);
-        let deadline = self.driver.monotonic() + within;
-        let reply = self.ask(plain(first_row, Level::Eventual, 0, deadline));
+        let deadline = self.after(Duration::from_millis(DEADLINE_DEFAULT_MS));
+        let reply = self.ask(scan_first_row(shard, deadline));
         Ok(reply.await?.receipt.staleness)
     }
 
@@ -263,7 +255,7 @@ impl Edge {
         let count = rows.len() as u32;
         let most = Duration::from_millis(DEADLINE_MAX_MS);
         let within = within.map_or(Duration::from_millis(DEADLINE_DEFAULT_MS), wire::in_time);
-        let deadline = self.driver.monotonic() + within.min(most);
+        let deadline = self.after(within.min(most));
         let _room = self.admin.backup_capacity.acquire().await;
         let merge = |(row, state)| self.merge_row(policy, deadline, row, cluster, state);
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
@@ -274,10 +266,7 @@ impl Edge {
         }
         match failed {
             None => Ok(v1::MergePageReply { rows: count }),
-            Some(mut failure) => {
-                failure.applied = Applied::Maybe;
-                Err(failure)
-            }
+            Some(failure) => Err(partly_applied(failure)),
         }
     }
 
@@ -320,6 +309,23 @@ impl Edge {
             other => other.map(drop),
         }
     }
+}
+
+/// An eventual scan for the first row of a shard.
+fn scan_first_row(shard: ShardId, deadline: Duration) -> Request {
+    let scan = Command::Scan(Scan {
+        keyspace: shard.keyspace,
+        from: Bytes::copy_from_slice(&shard.prefix()),
+        to: Bytes::copy_from_slice(&shard.end().unwrap_or([u8::MAX; 4])),
+        limit: 1,
+    });
+    plain(scan, Level::Eventual, 0, deadline)
+}
+
+/// Marks the failure of one row as a failure of a request whose other rows may have been written.
+fn partly_applied(mut failure: Failure) -> Failure {
+    failure.applied = Applied::Maybe;
+    failure
 }
 
 /// Reads a shard to its end, or until a page is not taken. The first page comes in any case.

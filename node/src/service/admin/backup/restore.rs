@@ -13,13 +13,14 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::{Bundle, Expect};
-use hansa_consistency::request::{Answer, Applied, Command, Found, Level, Reason, Request, Scan};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Request};
 use hansa_consistency::topology::{Keyspace, ValueType};
 use hansa_consistency::value::{Restorer, State};
 use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::{partly_applied, scan_first_row};
 use crate::access::Asker;
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -68,12 +69,6 @@ impl Destination {
         }
         Ok(state)
     }
-}
-
-/// Marks the failure of one row as a failure of a request whose other rows may have been written.
-fn partly_applied(mut failure: Failure) -> Failure {
-    failure.applied = Applied::Maybe;
-    failure
 }
 
 /// Whether a read returned the value of this state.
@@ -181,7 +176,7 @@ impl Edge {
 
     fn restore_deadline(&self, within: Option<Duration>) -> Duration {
         let most = Duration::from_millis(DEADLINE_MAX_MS);
-        self.driver.monotonic() + within.map_or(most, wire::in_time).min(most)
+        self.after(within.map_or(most, wire::in_time).min(most))
     }
 
     fn destination(
@@ -264,13 +259,7 @@ impl Edge {
                     keyspace: target.id,
                     index: *index,
                 };
-                let first_row = Command::Scan(Scan {
-                    keyspace: target.id,
-                    from: Bytes::copy_from_slice(&shard.prefix()),
-                    to: Bytes::copy_from_slice(&shard.end().unwrap_or([u8::MAX; 4])),
-                    limit: 1,
-                });
-                scans.push(self.ask(plain(first_row, Level::Eventual, 0, deadline)));
+                scans.push(self.ask(scan_first_row(shard, deadline)));
             }
             // The context of a scan covers the rows that it returns and the tombstones that it omits.
             let replies = try_join_all(scans).await?;
