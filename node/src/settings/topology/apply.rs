@@ -7,7 +7,7 @@ use hansa_consistency::configuration::{MoveRefused, Moves};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
-use hansa_consistency::topology::{Keyspace, Mixing, ValueType};
+use hansa_consistency::topology::Mixing;
 
 use super::dropped::Dropped;
 use super::names::layout;
@@ -255,10 +255,8 @@ fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
 ///
 /// It cannot be removed, because a counter that stops expiring would count expired increments that its writer had not seen.
 fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
-    let expires = |it: &Keyspace| it.value_type != ValueType::Register && it.ttl.is_some();
     for (id, it) in new.named_keyspaces() {
-        let [before, after] =
-            [old, new].map(|names| names.topology().keyspace(id).is_some_and(expires));
+        let [before, after] = [old, new].map(|names| names.is_expiring(id));
         if before && !after {
             return Err(ChangeRefused(format!(
                 "cannot remove the `ttl` of keyspace `{}`, because it is not of type register; set a long `ttl` instead, such \

@@ -359,11 +359,16 @@ impl Names {
         all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
     }
 
+    /// Whether a keyspace has a time to live and is not of type register.
+    pub(super) fn is_expiring(&self, id: KeyspaceId) -> bool {
+        let keyspace = self.topology().keyspace(id);
+        keyspace.is_some_and(|it| it.value_type != ValueType::Register && it.ttl.is_some())
+    }
+
     /// The names of the counter, set and map keyspaces that have a time to live, which cannot be removed.
     pub(crate) fn expiring_keyspaces(&self) -> BTreeSet<&str> {
-        let expires = |it: &Keyspace| it.value_type != ValueType::Register && it.ttl.is_some();
         self.named_keyspaces()
-            .filter(|(id, _)| self.topology().keyspace(*id).is_some_and(expires))
+            .filter(|(id, _)| self.is_expiring(*id))
             .map(|(_, it)| it.name.as_str())
             .collect()
     }
