@@ -38,6 +38,12 @@ pub(super) enum Output {
     },
 }
 
+/// The total size of the keys and values of these writes.
+pub(super) fn bytes_of(writes: &[Write]) -> usize {
+    let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, |it| it.len());
+    writes.iter().map(bytes).sum()
+}
+
 /// One atomic batch with one sync, and what waits for it.
 #[derive(Debug)]
 pub(super) struct Group {
@@ -103,8 +109,7 @@ impl Group {
 
     /// Counts writes against the limits of the group.
     pub(super) fn count(&mut self, writes: &[Write]) {
-        let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, |v| v.len());
-        self.bytes += writes.iter().map(bytes).sum::<usize>();
+        self.bytes += bytes_of(writes);
         self.writes += writes.len();
     }
 

@@ -28,7 +28,7 @@ use hansa_consistency::port::{Family, Write};
 use hansa_consistency::request::{Reason, Refusal};
 
 use super::failure::{DiskTrouble, Failure};
-use super::group::{Group, Output};
+use super::group::{Group, Output, bytes_of};
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, Outbound};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
@@ -340,11 +340,10 @@ fn make_durable(
     if !skipped {
         around.store.sync()?;
     }
-    let bytes = |write: &Write| write.key.len() + write.value.as_ref().map_or(0, |it| it.len());
     around.observer.group(&GroupStats {
         events: group.events,
         writes: batch.len(),
-        bytes: batch.iter().map(bytes).sum(),
+        bytes: bytes_of(batch),
         took: begun.elapsed(),
     });
     Ok(())
