@@ -420,16 +420,22 @@ impl Admin {
         check: u64,
     ) -> Result<u32, Error> {
         let mut client = self.client.clone();
-        let mut request = tonic::Request::new(v1::MergePageRequest {
+        let request = self.with_timeout(v1::MergePageRequest {
             keyspace: keyspace.to_owned(),
             page: page.into(),
             check,
         });
-        request.set_timeout(self.time);
         let reply = self
             .bounded(client.merge_page(request), Applied::Maybe)
             .await?;
         Ok(reply.rows)
+    }
+
+    /// A request that tells the node how long this handle waits.
+    fn with_timeout<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.set_timeout(self.time);
+        request
     }
 
     /// Returns one page of the conflicts that this node has recorded. A conflict is a register

@@ -55,11 +55,4 @@ impl Admin {
         let call = client.undo_rows(self.with_timeout(request));
         self.bounded(call, lost).await
     }
-
-    /// A request that tells the node how long this handle waits.
-    fn with_timeout<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.set_timeout(self.time);
-        request
-    }
 }
