@@ -106,6 +106,13 @@ impl Said {
             .is_ok();
         assert!(left, "no {kind} among {:?}", self.0.borrow());
     }
+
+    /// Waits briefly until more than `limit` messages of a kind have left, and returns whether they have.
+    async fn exceeds_soon(&self, kind: &str, limit: usize) -> bool {
+        let mut said = self.0.subscribe();
+        let mut left = Box::pin(said.wait_for(|said| count(said, kind) > limit));
+        !is_waiting(&mut left).await
+    }
 }
 
 fn count(said: &[Envelope], kind: &str) -> usize {
@@ -289,11 +296,14 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
         fixture.store.set(Disk::Hangs);
         handle.received(from_peer(prepare), 0).await;
         handle.received(from_peer(accept), 0).await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        let left_early = fixture.said.count("promised") > round;
-        let accepted = fixture.said.count("accepted");
+        let left_early = fixture.said.exceeds_soon("promised", round).await;
+        let accepted_early = match left_early {
+            true => fixture.said.exceeds_soon("accepted", round).await,
+            // A second wait could let the clock pass its bound again before the next round.
+            false => fixture.said.count("accepted") > round,
+        };
         fixture.store.set(Disk::Works);
-        assert_eq!(accepted, round, "before the sync");
+        assert!(!accepted_early, "before the sync");
         assert!(handle.flush().await);
         assert_eq!(fixture.said.count("accepted"), round + 1);
         if left_early {
