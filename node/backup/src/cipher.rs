@@ -7,20 +7,20 @@ use std::fmt;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 
-/// Bytes of a nonce.
+/// The length of a nonce in bytes.
 pub const NONCE_BYTES: usize = 12;
-/// Bytes of the tag behind a ciphertext.
+/// The length in bytes of the authentication tag that follows a ciphertext.
 pub const TAG_BYTES: usize = 16;
 
 /// The bytes of a key.
 pub type Secret = [u8; 32];
 
-/// Bytes that nobody can guess: `rand`'s generator is ChaCha, seeded by the system.
+/// Generates a random key. The generator of `rand` is ChaCha, seeded by the operating system.
 pub fn fresh_secret() -> Secret {
     rand::random()
 }
 
-/// A key, ready for use.
+/// Encrypts and decrypts with one key.
 pub struct Cipher(LessSafeKey);
 
 impl fmt::Debug for Cipher {
@@ -31,16 +31,17 @@ impl fmt::Debug for Cipher {
 
 #[expect(
     clippy::expect_used,
-    reason = "the library refuses only keys of another length, and texts of 64 GiB"
+    reason = "the library rejects only keys of the wrong length, and plaintexts of 64 GiB or more"
 )]
 impl Cipher {
-    /// That of these bytes.
+    /// Creates the cipher for a key.
     pub fn new(secret: &Secret) -> Cipher {
         let key = UnboundKey::new(&AES_256_GCM_SIV, secret).expect("a key of 32 bytes");
         Cipher(LessSafeKey::new(key))
     }
 
-    /// Appends the ciphertext of `plain` and its tag, which covers `place`, too: what says where the text belongs.
+    /// Appends the ciphertext of `plain` and its tag to `out`. The tag also covers `place`, the associated data that
+    /// identifies where the ciphertext is stored.
     pub fn encrypt(&self, nonce: [u8; NONCE_BYTES], place: &[u8], plain: &[u8], out: &mut Vec<u8>) {
         let begin = out.len();
         out.reserve_exact(plain.len() + TAG_BYTES);
@@ -52,7 +53,7 @@ impl Cipher {
         out.extend_from_slice(tag.expect("a text that fits into memory").as_ref());
     }
 
-    /// What was encrypted; `None` under another key, in another place, or when anything was changed.
+    /// Returns the plaintext, or `None` if the key, nonce or `place` differs or the ciphertext was modified.
     pub fn decrypt(
         &self,
         nonce: [u8; NONCE_BYTES],
@@ -69,7 +70,7 @@ impl Cipher {
         Some(text)
     }
 
-    /// Encrypts under a random nonce, which stands in front.
+    /// Encrypts with a random nonce. Returns the nonce followed by the ciphertext.
     pub fn wrap(&self, place: &[u8], plain: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_BYTES] = rand::random();
         let mut out = nonce.to_vec();
@@ -77,7 +78,7 @@ impl Cipher {
         out
     }
 
-    /// Decrypts what has its nonce in front.
+    /// Decrypts the output of [`Cipher::wrap`].
     pub fn unwrap(&self, place: &[u8], wrapped: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = wrapped.split_first_chunk()?;
         self.decrypt(*nonce, place, encrypted)

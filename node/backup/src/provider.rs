@@ -20,22 +20,23 @@ pub const PROVIDER_WITHIN: Duration = Duration::from_secs(30);
 /// The maximum size of a provider's output in bytes. A wrapped key has a few hundred bytes.
 pub const WRAPPED_BYTES_MAX: u64 = 64 << 10;
 
-/// What the tag of a key covers that a file's key wraps.
+/// The associated data of a key that a file provider wraps.
 const PLACE: &[u8] = b"hansa key";
 
-/// How often a command is looked at: the standard library can not wait for one with a time limit.
+/// The interval at which a running command is polled. The standard library cannot wait for a process with a timeout.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Who wraps and unwraps keys.
+/// A file or command that wraps and unwraps keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Provider {
-    /// A file of 32 bytes.
+    /// A file that contains a key of 32 bytes.
     File(PathBuf),
-    /// A program that gets the argument `wrap` or `unwrap` and bytes on its standard input, and prints bytes.
+    /// A program that takes the argument `wrap` or `unwrap`, reads a key from standard input, and writes the result to
+    /// standard output.
     Command(PathBuf),
 }
 
-/// A provider did not do what it was asked for.
+/// A provider failed to wrap or unwrap a key.
 #[derive(Debug, thiserror::Error)]
 #[error("key provider {provider}: {why}")]
 pub struct ProviderError {
@@ -94,10 +95,10 @@ impl Provider {
         }
     }
 
-    /// Wraps a key, and unwraps it again at once: a provider that can not do both must not be found out when the data is needed.
+    /// Wraps a key. Also unwraps the result, to detect a faulty provider before any data depends on it.
     ///
     /// # Errors
-    /// When it is away, or does not give the key back.
+    /// If the provider is unavailable, or if unwrapping does not return the same key.
     pub fn wrap(&self, secret: &Secret) -> Result<Vec<u8>, ProviderError> {
         let wrapped = match self {
             Provider::File(path) => read(path).map(|key| key.wrap(PLACE, secret)),
@@ -112,10 +113,10 @@ impl Provider {
         }
     }
 
-    /// The key that [`Provider::wrap`] got.
+    /// Returns the key that was passed to [`Provider::wrap`].
     ///
     /// # Errors
-    /// When it is away, or has another key.
+    /// If the provider is unavailable, or if the key was wrapped with a different key.
     pub fn unwrap(&self, wrapped: &[u8]) -> Result<Secret, ProviderError> {
         let secret = match self {
             Provider::File(path) => read(path).and_then(|key| {
@@ -142,7 +143,7 @@ impl Provider {
     }
 }
 
-/// The key in a file. Its group may read it, since Kubernetes mounts secrets so.
+/// Reads a key file. The file may be readable by its group, because Kubernetes mounts secrets that way.
 fn read(path: &Path) -> io::Result<Cipher> {
     let file = File::open(path).map_err(explain_permissions)?;
     if file.metadata()?.mode() & 0o004 != 0 {
@@ -173,9 +174,9 @@ fn explain_permissions(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), why)
 }
 
-/// What a command prints. What it says on its standard error goes to ours.
+/// Runs a command and returns its standard output. The command inherits this process's standard error.
 fn run(path: &Path, verb: &str, input: &[u8], within: Duration) -> io::Result<Vec<u8>> {
-    // A bare name is a file here, as every other path, and none on the search path.
+    // A bare name refers to a file in the working directory. It is not looked up in `PATH`.
     let mut command = Command::new(Path::new(".").join(path));
     let mut child = command
         .arg(verb)
@@ -183,7 +184,7 @@ fn run(path: &Path, verb: &str, input: &[u8], within: Duration) -> io::Result<Ve
         .stdout(Stdio::piped())
         .spawn()?;
     let answer = answer(&mut child, input.to_vec(), within);
-    // Neither does anything to one that has ended.
+    // Both calls are harmless if the process has already exited.
     let _ = (child.kill(), child.wait());
     answer.map_err(|why| io::Error::other(format!("`{verb}` {why}")))
 }
@@ -192,7 +193,7 @@ fn answer(child: &mut Child, input: Vec<u8>, within: Duration) -> io::Result<Vec
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut to, from) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     let talk = thread::Builder::new().spawn(move || {
-        // A command that does not read says by its exit code what is wrong.
+        // If the command does not read its input, its exit code reports the problem.
         let _ = to.write_all(&input);
         drop(to);
         let mut output = Vec::new();
