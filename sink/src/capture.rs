@@ -34,8 +34,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_backup::format::Keyspace;
 use hansa_backup::provider::Provider;
+use hansa_backup::selection::{KEYS_ARE_EXCLUDED, KEYS_TYPE, is_readable_from, is_selected};
 use hansa_client::admin::KeyspaceInfo;
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -48,9 +48,6 @@ use crate::store::is_outage;
 use cluster::{Cluster, LiveCluster, Survey};
 use lease::Lease;
 use writer::Writer;
-
-/// The type of the keyspaces that hold the encryption keys of data subjects.
-const KEYS_TYPE: &str = "keys";
 
 /// The settings of one continuous backup.
 #[derive(Clone)]
@@ -112,31 +109,24 @@ impl Selection {
         let mut selection = Selection::default();
         for name in &settings.keyspaces {
             let reason = match survey.keyspaces.iter().find(|it| it.name == *name) {
-                None => "the cluster has no such keyspace: remove it from `keyspaces`",
-                Some(info) if info.r#type == KEYS_TYPE => {
-                    "it holds the encryption keys of data subjects, and a backup of those keys would make erasures \
-                     reversible: remove it from `keyspaces`"
-                }
+                None => "the cluster has no such keyspace",
+                Some(info) if info.r#type == KEYS_TYPE => KEYS_ARE_EXCLUDED,
                 Some(_) => continue,
             };
-            selection.blocked.push((name.clone(), reason.to_owned()));
+            let reason = format!("{reason}: remove it from `keyspaces`");
+            selection.blocked.push((name.clone(), reason));
         }
-        for info in survey.keyspaces.iter().filter(|it| it.r#type != KEYS_TYPE) {
-            let keyspace = Keyspace::of(info);
-            let is_excluded = !settings.without.is_empty() && keyspace.is_among(&settings.without);
-            if is_excluded || !keyspace.is_among(&settings.keyspaces) {
-                continue;
-            }
-            let homes = &keyspace.restricted_to;
-            if homes.is_empty() || survey.near.iter().any(|it| homes.contains(it)) {
+        let all = survey.keyspaces.iter();
+        for info in all.filter(|it| is_selected(it, &settings.keyspaces, &settings.without)) {
+            if is_readable_from(info, &survey.near) {
                 selection.readable.push(info.clone());
             } else {
                 let reason = format!(
                     "it is restricted to {}, and this instance is not located there: back it up from an allowed region, \
                      and add it to `without` here",
-                    homes.join(", ")
+                    info.regions.join(", ")
                 );
-                selection.blocked.push((keyspace.name, reason));
+                selection.blocked.push((info.name.clone(), reason));
             }
         }
         selection

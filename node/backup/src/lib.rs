@@ -11,6 +11,8 @@
 //! 4. [`encryption`]: the optional encryption of pages.
 //! 5. [`provider`] and [`cipher`]: key providers and the cipher. A node also encrypts its store with them.
 //! 6. [`undecided`]: strong writes that replicas have accepted, when a shard is read from all of its replicas.
+//! 7. [`selection`]: the keyspaces that a backup contains.
+//! 8. [`subjects`]: copying the keys of data subjects, which no backup contains.
 
 pub mod cipher;
 pub mod encryption;
@@ -18,4 +20,6 @@ pub mod format;
 pub mod log;
 pub mod page;
 pub mod provider;
+pub mod selection;
+pub mod subjects;
 pub mod undecided;

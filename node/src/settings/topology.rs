@@ -346,9 +346,8 @@ fn ttl_problem(field: &str, keyspace: &KeyspaceSettings) -> Option<Problem> {
 
 /// Whether this can be a name: 1 to 64 of `a-z`, `0-9`, `-`, `_` and `.`, starting with a letter or digit.
 pub fn is_name(name: &str) -> bool {
-    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
-    let starts = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
-    starts && name.len() <= NAME_BYTES_MAX && name.chars().all(fits)
+    const { assert!(NAME_BYTES_MAX == hansa_backup::selection::NAME_BYTES_MAX) };
+    hansa_backup::selection::is_name(name)
 }
 
 pub(super) fn name_problem(field: &str, name: &str) -> Option<Problem> {

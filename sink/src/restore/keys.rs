@@ -6,10 +6,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use hansa_backup::page::joined;
-use hansa_backup::undecided::Accepted;
+use hansa_backup::subjects::{KeyShard, majority_responds};
 use hansa_client::admin::ShardPage;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::calls::{Caller, find_nodes};
 use crate::connect::ConnectionOptions;
@@ -93,12 +91,9 @@ impl KeyOptions {
 fn shards_of(source: &Nodes, keyspace: &str) -> anyhow::Result<u32> {
     let info = source.keyspace(keyspace);
     let info = info.with_context(|| format!("--keys-from: there is no keyspace `{keyspace}`"))?;
-    let responds = |name: &String| source.responding.iter().any(|it| it.status.node == *name);
-    let regions = source.topology.regions.iter();
-    let homes = regions.filter(|it| info.regions.contains(&it.name));
-    let whole = homes.filter(|it| it.nodes.iter().all(|node| responds(&node.name)));
+    let responds = |name: &str| source.responding.iter().any(|it| it.status.node == name);
     ensure!(
-        whole.count() * 2 > info.regions.len(),
+        majority_responds(info, &source.topology.regions, responds),
         "--keys-from: some keys of `{keyspace}` may be missing, because too few nodes in {} are \
          responding; start those nodes, or run `hansa admin recover` on that cluster",
         info.regions.join(", ")
@@ -106,24 +101,17 @@ fn shards_of(source: &Nodes, keyspace: &str) -> anyhow::Result<u32> {
     Ok(info.shards)
 }
 
-/// Joins the rows of all responding replicas. One replica may lack a new key, or still have an erased key.
+/// Joins the rows of all responding replicas.
 async fn read_shard(source: &Nodes, keyspace: &str, shard: u32) -> anyhow::Result<Vec<ShardPage>> {
-    let (mut all, mut accepted) = (Vec::new(), Accepted::default());
+    let mut keys = KeyShard::default();
     for node in source.within(keyspace) {
         let mut pages = match node.admin.read_keys(keyspace, shard).await {
             Err(error) if error.reason() == "NOT_HERE" => continue,
             pages => pages?,
         };
         while let Some(page) = pages.next().await? {
-            ensure!(
-                xxh3_64(&page.page) == page.check,
-                "a page was damaged in transit (checksum mismatch)"
-            );
-            all.extend(accepted.hold_back(page));
+            keys.add(page);
         }
     }
-    // A replica without rows also sends a page.
-    ensure!(!all.is_empty(), "no node that stores it is responding");
-    all.extend(accepted.pages());
-    Ok(joined(&all)?)
+    Ok(keys.finish()?)
 }

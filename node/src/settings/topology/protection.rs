@@ -9,7 +9,7 @@ use super::{KeyspaceSettings, TopologySettings};
 use crate::settings::problem::Problem;
 
 /// The type of a keyspace that holds a key for each data subject.
-pub const KEYS_TYPE: &str = "keys";
+pub const KEYS_TYPE: &str = hansa_backup::selection::KEYS_TYPE;
 
 /// Those of the keyspaces that have any, by name.
 pub type Protections = BTreeMap<String, Protection>;

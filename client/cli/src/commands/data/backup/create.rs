@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_backup::encryption::{Key, wrapped};
+use hansa_backup::selection::{KEYS_ARE_EXCLUDED, is_readable_from, is_selected};
 use hansa_backup::undecided::Accepted;
-use hansa_client::admin::ShardPage;
+use hansa_client::admin::{KeyspaceInfo, ShardPage};
 use hansa_client::{Admin, Error};
 use hansa_node::provider::Provider;
 use hansa_node::settings::{KEYS_TYPE, is_name};
@@ -92,7 +93,7 @@ pub(crate) async fn save_all(
     Ok((manifest, work.kept.load(Ordering::Relaxed)))
 }
 
-/// The keyspaces that were asked for with their parts, in the cluster's order; all when none was, but never subjects' keys.
+/// The keyspaces to back up, in the cluster's order. [`is_selected`] defines the meaning of the two lists.
 pub(crate) fn wanted(
     cluster: &ClusterInfo,
     names: &[String],
@@ -101,9 +102,8 @@ pub(crate) fn wanted(
     for name in names.iter().chain(without) {
         if cluster.keyspace(name)?.r#type == KEYS_TYPE && names.contains(name) {
             return Err(Failure::local(format!(
-                "keyspace `{name}` cannot be backed up: it holds the encryption keys of data \
-                 subjects, and a backup of those keys would make later erasures reversible; leave \
-                 it out of the keyspace list"
+                "keyspace `{name}` cannot be backed up: {KEYS_ARE_EXCLUDED}; leave it out of the \
+                 keyspace list"
             )));
         }
     }
@@ -114,19 +114,18 @@ pub(crate) fn wanted(
             odd.name
         )));
     }
-    let all = cluster.keyspaces.iter().map(Keyspace::of);
-    let is_left_out =
-        |it: &Keyspace| it.value_type == KEYS_TYPE || (!without.is_empty() && it.is_among(without));
-    all.filter(|it| it.is_among(names) && !is_left_out(it))
+    let all = cluster.keyspaces.iter();
+    all.filter(|it| is_selected(it, names, without))
         .map(|it| at_home(cluster, it))
         .collect()
 }
 
-/// A job abroad would find a restricted keyspace's nodes by itself, and those take a user without a region for a neighbour.
-fn at_home(cluster: &ClusterInfo, keyspace: Keyspace) -> Result<Keyspace, Failure> {
-    let (name, homes) = (&keyspace.name, &keyspace.restricted_to);
+/// Fails if the command runs outside the regions of a restricted keyspace. The command would discover the keyspace's nodes, and
+/// those nodes treat a user without a region as local.
+fn at_home(cluster: &ClusterInfo, keyspace: &KeyspaceInfo) -> Result<Keyspace, Failure> {
+    let (name, homes) = (&keyspace.name, &keyspace.regions);
     let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
-    if is_reached && !cluster.near.iter().any(|it| homes.contains(it)) {
+    if is_reached && !is_readable_from(keyspace, &cluster.near) {
         return Err(Failure::local(format!(
             "keyspace `{name}` is restricted to {}, and none of the given endpoints is located \
              there; nothing was saved. Run this command in an allowed region with a local \
@@ -134,7 +133,7 @@ fn at_home(cluster: &ClusterInfo, keyspace: Keyspace) -> Result<Keyspace, Failur
             homes.join(", ")
         )));
     }
-    Ok(keyspace)
+    Ok(Keyspace::of(keyspace))
 }
 
 /// Begins a backup in the directory, or takes up the one that is half written there. Locked as long as the file

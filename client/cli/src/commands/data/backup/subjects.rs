@@ -5,10 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use hansa_backup::page::joined;
-use hansa_backup::undecided::Accepted;
-use hansa_client::admin::ShardPage;
-use xxhash_rust::xxh3::xxh3_64;
+use hansa_backup::subjects::{KeyShard, majority_responds};
 
 use super::args::RestoreArgs;
 use super::files::Plan;
@@ -66,16 +63,10 @@ pub(super) async fn copy_keys(
     Ok(())
 }
 
-/// Only a majority of the homes is sure to have every key.
+/// Fails unless the responding nodes are certain to have every key.
 fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
-    let homes = &there.keyspace(keyspace)?.regions;
-    let regions = there.regions.iter().filter(|it| homes.contains(&it.name));
-    let whole = regions.filter(|it| {
-        it.nodes
-            .iter()
-            .all(|node| !there.silent.contains(&node.name))
-    });
-    if whole.count() * 2 > homes.len() {
+    let responds = |node: &str| !there.silent.iter().any(|it| it == node);
+    if majority_responds(there.keyspace(keyspace)?, &there.regions, responds) {
         return Ok(());
     }
     Err(Failure::Node(format!(
@@ -86,7 +77,7 @@ fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Copies what all replicas of a shard have together that answer: one alone may lack a new key, or have an erased one.
+/// Copies the joined rows of all responding replicas of a shard.
 async fn copy(
     from: &ReachableNodes,
     taker: &mut FailoverRequest<'_>,
@@ -94,53 +85,23 @@ async fn copy(
     shard: u32,
 ) -> Result<(), Failure> {
     let failed = |error| Failure::Call(error, RESTORE.to_owned());
-    let (mut all, mut accepted) = (Vec::new(), Accepted::default());
+    let mut keys = KeyShard::default();
     for node in from.within(keyspace) {
         let mut pages = match node.read_keys(keyspace, shard).await {
             Err(error) if error.reason() == "NOT_HERE" => continue,
             pages => pages.map_err(failed)?,
         };
         while let Some(page) = pages.next().await.map_err(failed)? {
-            all.extend(accepted.hold_back(page));
+            keys.add(page);
         }
     }
-    let lacking = |why: String| {
+    let pages = keys.finish().map_err(|why| {
         Failure::Node(format!(
             "--keys-from: cannot copy shard {shard} of `{keyspace}`: {why}"
         ))
-    };
-    // A replica without rows gives a last page, too.
-    if all.is_empty() {
-        return Err(lacking(
-            "no node that stores this shard is responding".to_owned(),
-        ));
-    }
-    all.extend(accepted.pages());
-    for it in joined_if_whole(&all).map_err(lacking)? {
-        merge(taker, keyspace, it.into()).await?;
+    })?;
+    for page in pages {
+        merge(taker, keyspace, page.into()).await?;
     }
     Ok(())
-}
-
-/// Joined pages have new checksums: the node that takes them could not tell that one was damaged before.
-fn joined_if_whole(pages: &[ShardPage]) -> Result<Vec<ShardPage>, String> {
-    if pages.iter().any(|it| xxh3_64(&it.page) != it.check) {
-        return Err(
-            "a page was damaged in transit (checksum mismatch); run the command again".to_owned(),
-        );
-    }
-    joined(pages).map_err(|error| error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_damaged_page_gets_no_new_checksum() {
-        let mut pages = joined(&[]).unwrap();
-        assert_eq!(joined_if_whole(&pages).unwrap(), pages);
-        pages[0].check ^= 1;
-        assert!(joined_if_whole(&pages).unwrap_err().contains("damaged"));
-    }
 }
