@@ -122,8 +122,8 @@ impl Reader for Overlay<'_> {
         if to.is_some_and(|to| to <= from) {
             return Ok(());
         }
-        let pending = self.pending.find_range(family, from, to);
-        let mut rest = order.arrange(pending.into_iter()).peekable();
+        let pending = self.pending.find_range(family, from, to, order);
+        let mut rest = pending.peekable();
         let mut flow = ControlFlow::Continue(());
         let mut outcome = Ok(());
         let scanned = self

@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -19,6 +20,9 @@ use crate::lock::lock;
 
 /// A pending write and the number of its group.
 pub(super) type PendingWrite<'a> = (u64, &'a Write);
+
+/// The lower and the upper bound of a range of keys.
+type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// The batches that are not yet durable, by group, oldest first.
 ///
@@ -62,13 +66,8 @@ impl Layer {
         Some((self.group, &self.writes[*position]))
     }
 
-    /// Appends the writes in a range of keys to `found`.
-    fn find_range<'a>(
-        &'a self,
-        family: Family,
-        range: (Bound<&[u8]>, Bound<&[u8]>),
-        found: &mut Vec<PendingWrite<'a>>,
-    ) {
+    /// The write in a range of keys that a scan reaches first. The lock is not held between calls, so scans can be nested.
+    fn first_in(&self, family: Family, range: KeyBounds<'_>, order: Order) -> Option<&Write> {
         let mut ordered = lock(&self.ordered);
         let index = &mut ordered[family as usize];
         for (position, write) in self.writes.iter().enumerate().skip(index.covered) {
@@ -78,7 +77,8 @@ impl Layer {
         }
         index.covered = self.writes.len();
         let positions = index.positions.range::<[u8], _>(range);
-        found.extend(positions.map(|(_, position)| (self.group, &self.writes[*position])));
+        let (_, position) = order.arrange(positions).next()?;
+        Some(&self.writes[*position])
     }
 }
 
@@ -163,24 +163,75 @@ impl Pending {
         newest_first.find_map(|layer| layer.find(hash, family, key))
     }
 
-    /// The newest pending write to each key with `from <= key < to`, in ascending order. `from` must be less than `to`.
-    pub(super) fn find_range(
-        &self,
+    /// The newest pending write to each key with `from <= key < to`, in the given order. `from` must be less than `to`.
+    ///
+    /// The layers are merged as the iterator advances, so a scan that stops early does not pay for the rest of the range.
+    pub(super) fn find_range<'a>(
+        &'a self,
         family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-    ) -> Vec<PendingWrite<'_>> {
-        let range = (
-            Bound::Included(from),
-            to.map_or(Bound::Unbounded, Bound::Excluded),
-        );
-        let mut found = Vec::new();
+        from: &'a [u8],
+        to: Option<&'a [u8]>,
+        order: Order,
+    ) -> impl Iterator<Item = PendingWrite<'a>> {
+        let lower = Bound::Included(from);
+        let upper = to.map_or(Bound::Unbounded, Bound::Excluded);
+        // The next write of each layer that has one, newest layer first.
+        let mut heads: Vec<(&'a Layer, &'a Write)> = Vec::new();
         for layer in self.layers.iter().rev() {
-            layer.find_range(family, range, &mut found);
+            if let Some(write) = layer.first_in(family, (lower, upper), order) {
+                heads.push((layer, write));
+            }
         }
-        // The sort is stable, so the newest write to each key comes first and is kept.
-        found.sort_by_key(|&(_, write)| &write.key);
-        found.dedup_by(|a, b| a.1.key == b.1.key);
-        found
+        std::iter::from_fn(move || {
+            // Of several writes to one key, the first is the newest and is kept.
+            let (newest, write) = heads.iter().copied().reduce(|first, other| {
+                match order.precedes(&other.1.key, &first.1.key) {
+                    true => other,
+                    false => first,
+                }
+            })?;
+            let passed = Bound::Excluded(&write.key[..]);
+            let rest = match order.is_descending() {
+                true => (lower, passed),
+                false => (passed, upper),
+            };
+            heads.retain_mut(|head| {
+                if head.1.key == write.key {
+                    let layer: &'a Layer = head.0;
+                    let Some(next) = layer.first_in(family, rest, order) else {
+                        return false;
+                    };
+                    head.1 = next;
+                }
+                true
+            });
+            Some((newest.group, write))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_yields_the_newest_write_to_each_key_in_both_orders() {
+        let write = |key: u8| Write {
+            family: Family::Data,
+            key: Bytes::from(vec![key]),
+            value: None,
+        };
+        let mut pending = Pending::default();
+        pending.push(1, &[5, 1, 3, 0].map(write));
+        pending.push(2, &[3, 2, 6].map(write));
+        pending.push(3, &[4, 1].map(write));
+        let found = |order: Order| -> Vec<(u8, u64)> {
+            let writes = pending.find_range(Family::Data, &[1], Some(&[6][..]), order);
+            writes.map(|(group, it)| (it.key[0], group)).collect()
+        };
+        let mut expected = [(1, 3), (2, 2), (3, 2), (4, 3), (5, 1)];
+        assert_eq!(found(Order::Ascending), expected);
+        expected.reverse();
+        assert_eq!(found(Order::Descending), expected);
     }
 }
