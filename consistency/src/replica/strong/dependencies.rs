@@ -210,8 +210,15 @@ impl StrongState {
     /// The state at startup, for a store with this clock bound and this store sequence.
     pub(crate) fn open(clock_bound: Hlc, sequence: u64) -> StrongState {
         StrongState {
+            coordinators: Default::default(),
+            owners: Default::default(),
+            kept: Default::default(),
+            proposals: Default::default(),
+            reads: Default::default(),
+            unsettled: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),
-            ..StrongState::default()
+            tables: Default::default(),
+            unwritten: Default::default(),
         }
     }
 }
