@@ -47,7 +47,7 @@ pub(crate) type Jobs = BTreeMap<JobId, Box<Job>>;
 /// An open request.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
-    pub(crate) asker: Requester,
+    pub(crate) requester: Requester,
     pub(crate) request: Request,
     pub(crate) stage: JobStage,
     /// Round trips between regions paid so far.
@@ -66,20 +66,24 @@ pub(crate) struct Job {
 
 impl Replica {
     /// Opens a job and sets its deadline.
-    pub(crate) fn open_job(&mut self, asker: Requester, request: Request) -> JobId {
-        let id = self.open_unwatched_job(asker, request);
+    pub(crate) fn open_job(&mut self, requester: Requester, request: Request) -> JobId {
+        let id = self.open_unwatched_job(requester, request);
         self.watch_job(id);
         id
     }
 
     /// Opens a job that will probably finish at once. The caller must call [`Replica::watch_job`] in the same step.
-    pub(crate) fn open_unwatched_job(&mut self, asker: Requester, mut request: Request) -> JobId {
+    pub(crate) fn open_unwatched_job(
+        &mut self,
+        requester: Requester,
+        mut request: Request,
+    ) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
-        let may_forward = matches!(asker, Requester::Client(_));
+        let may_forward = matches!(requester, Requester::Client(_));
         let job = Job {
             token_stage: request.context.set_stage(0),
-            asker,
+            requester,
             request,
             stage: JobStage::Clean,
             round_trips: 0,
@@ -98,7 +102,7 @@ impl Replica {
             return;
         };
         job.is_watched = true;
-        if let Requester::Client(op) = job.asker {
+        if let Requester::Client(op) = job.requester {
             self.clients.insert(op, id);
         }
         let deadline = job.request.deadline;
@@ -117,10 +121,10 @@ impl Replica {
         };
         self.forget_lost_causes(&job.request, &mut result);
         let unknown = |refusal: &Refusal| refusal.reason == Reason::UnknownOutcome;
-        if job.asker != Requester::Recovery && result.as_ref().is_err_and(unknown) {
+        if job.requester != Requester::Recovery && result.as_ref().is_err_and(unknown) {
             turn.note(Note::OutcomeUnknown);
         }
-        match job.asker {
+        match job.requester {
             Requester::Recovery => {}
             Requester::Client(op) => {
                 self.clients.remove(&op);

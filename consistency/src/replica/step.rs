@@ -175,11 +175,16 @@ impl<'a> Turn<'a> {
         self.kept_row = Some((row, record));
     }
 
+    /// Reads and decodes a row.
+    pub(crate) fn read_row(&self, row: &Row) -> Result<Option<Record>, Damaged> {
+        self.load(Family::Data, row.as_bytes())
+    }
+
     /// Reads a row in order to change it.
     pub(crate) fn take_row(&mut self, row: &Row) -> Result<Option<Record>, Damaged> {
         match self.kept_row.take_if(|(kept, _)| *kept == *row) {
             Some((_, record)) => Ok(record),
-            None => self.load(Family::Data, row.as_bytes()),
+            None => self.read_row(row),
         }
     }
 

@@ -206,7 +206,7 @@ impl Replica {
         let Some(job) = self
             .jobs
             .get(&id)
-            .filter(|it| matches!(it.asker, Requester::Client(_)))
+            .filter(|it| matches!(it.requester, Requester::Client(_)))
         else {
             return true;
         };

@@ -35,11 +35,19 @@ use crate::version::Ballot;
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
+use crate::replica::strong::StrongState;
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::strong::kept::ProposalStart;
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
 use crate::replica::{Replica, Timer};
+
+impl StrongState {
+    /// The current batch of a row. Unlike [`Replica::group_mut`], it does not borrow the rest of the replica.
+    fn group_mut(&mut self, row: &Row) -> Option<&mut Group> {
+        self.coordinators.get_mut(row)?.group.as_mut()
+    }
+}
 
 impl Replica {
     /// Begins a strong request.
@@ -190,9 +198,7 @@ impl Replica {
     /// Takes operations nobody waits for out of a group that was not proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
-        let coordinator = self.strong.coordinators.get_mut(row);
-        let group = coordinator.and_then(|c| c.group.as_mut());
-        if let Some(group) = group.filter(|g| !g.proposed) {
+        if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
             let operation = |id: &JobId| operation_of(topology, &jobs.get(id)?.request, resets);
             group.operations = group.jobs.iter().filter_map(operation).collect();
@@ -217,8 +223,7 @@ impl Replica {
     /// Takes out of a group what nobody waits for any more: it may have taken effect, and is not proposed again.
     fn drop_given_up(&mut self, now: Duration, row: &Row) {
         let jobs = &self.jobs;
-        let coordinator = self.strong.coordinators.get_mut(row);
-        let Some(group) = coordinator.and_then(|c| c.group.as_mut()) else {
+        let Some(group) = self.strong.group_mut(row) else {
             return;
         };
         group.handed.retain(|handed| now < handed.until);
@@ -285,7 +290,7 @@ impl Replica {
     }
 
     pub(crate) fn group_mut(&mut self, row: &Row) -> Option<&mut Group> {
-        self.strong.coordinators.get_mut(row)?.group.as_mut()
+        self.strong.group_mut(row)
     }
 
     /// A fresh conversation for the row's group, with its own patience.
@@ -382,8 +387,7 @@ impl Replica {
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let coordinator = self.strong.coordinators.get_mut(&row);
-        let Some(group) = coordinator.and_then(|it| it.group.as_mut()) else {
+        let Some(group) = self.strong.group_mut(&row) else {
             return;
         };
         let GroupPhase::Prepare(attempt) = &mut group.phase else {
@@ -593,8 +597,7 @@ impl Replica {
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let coordinator = self.strong.coordinators.get_mut(row);
-        let Some(group) = coordinator.and_then(|it| it.group.as_mut()) else {
+        let Some(group) = self.strong.group_mut(row) else {
             return;
         };
         let GroupPhase::Accept(proposal) = &mut group.phase else {

@@ -145,7 +145,7 @@ impl Replica {
                 continue;
             };
             // No client waits for a recovery.
-            if job.asker != Requester::Recovery {
+            if job.requester != Requester::Recovery {
                 turn.note(Note::QuorumLost);
             }
             let shard = job.request.command.shard();
