@@ -111,3 +111,21 @@ fn deferred_bookkeeping_is_written_by_a_step_that_only_moves_a_log() {
     bench.replica.store_bookkeeping(&mut turn);
     assert!(turn.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
 }
+
+#[test]
+fn abandoned_round_leaves_no_timer() {
+    let (mut bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
+    let put = Command::Put(row.clone(), Bytes::from_static(b"value"));
+    let request = Request::new(put, Level::Strong, Duration::from_secs(20));
+    let client = crate::replica::pending::Requester::Client(OpId(1));
+    let job = bench.replica.open_job(client, request);
+    let mut turn = Turn::new(bench.now, &bench.disk);
+    bench.replica.enqueue(&mut turn, job, row.clone());
+    let has_timer = |replica: &Replica| {
+        let mut timers = replica.timers.iter();
+        timers.any(|(_, timer)| matches!(timer, Timer::Attempt(..)))
+    };
+    assert!(has_timer(&bench.replica));
+    assert_eq!(bench.replica.abandon(&row), [job]);
+    assert!(!has_timer(&bench.replica));
+}

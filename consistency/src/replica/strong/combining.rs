@@ -172,7 +172,7 @@ impl Replica {
         let Some(group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.strong.proposals.remove(&vote.round);
+        self.end_round(row, group.round, group.round_ends);
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.strong.owners.forget(row),
@@ -275,6 +275,7 @@ impl Replica {
         let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
         if let Some(group) = group {
             group.combiners.push(owner);
+            group.round_ends = now + patience;
         }
         let vote = self.vote(row, round);
         self.send(
@@ -456,7 +457,7 @@ impl Replica {
         let Some(mut group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.strong.proposals.remove(&round);
+        self.end_round(row, group.round, group.round_ends);
         self.strong.owners.forget(row);
         group.refused = true;
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
