@@ -117,7 +117,7 @@ fn abandoned_round_leaves_no_timer() {
     let (mut bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
     let put = Command::Put(row.clone(), Bytes::from_static(b"value"));
     let request = Request::new(put, Level::Strong, Duration::from_secs(20));
-    let client = crate::replica::pending::Requester::Client(OpId(1));
+    let client = pending::Requester::Client(OpId(1));
     let job = bench.replica.open_job(client, request);
     let mut turn = Turn::new(bench.now, &bench.disk);
     bench.replica.enqueue(&mut turn, job, row.clone());
