@@ -11,6 +11,7 @@ use futures::TryStreamExt as _;
 use futures::stream::FuturesOrdered;
 use hansa_backup::encryption::Key;
 use hansa_backup::format::{MANIFEST, Manifest, Note, PLAN, Plan, Shard, ShardEncoder, TextFormat};
+use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt as _};
@@ -99,7 +100,7 @@ impl<C: Cluster> FullBackup<C> {
             current.filter(|it| it.shards == expected.shards && it.r#type == expected.value_type);
         let current = current.context("the keyspace was dropped")?;
         ensure!(
-            !current.restricted || near.iter().any(|it| current.regions.contains(it)),
+            is_readable_from(current, near),
             "the keyspace is now restricted to other regions"
         );
         Ok(())

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use hansa_backup::provider::Provider;
+use hansa_backup::selection::is_readable_from;
 use hansa_client::admin::KeyspaceInfo;
 use tokio::time::{Instant, sleep};
 
@@ -138,26 +139,26 @@ pub(super) fn settings_of(
             && current.r#type == archived.r#type
             && current.encrypted_by == archived.encrypted_by
             && current.part_of == archived.part_of
-            && (!archived.restricted || stays_within(current, &archived.regions))
+            && keeps_residency(&archived, current)
     });
     Ok(current.cloned().unwrap_or(archived))
 }
 
-/// Whether a keyspace is restricted to these regions, or to some of them.
-pub(super) fn stays_within(keyspace: &KeyspaceInfo, regions: &[String]) -> bool {
-    keyspace.restricted && keyspace.regions.iter().all(|it| regions.contains(it))
+/// Whether the rows of `source` stay within their allowed regions when they are stored in `target`.
+pub(super) fn keeps_residency(source: &KeyspaceInfo, target: &KeyspaceInfo) -> bool {
+    let is_allowed = |region: &String| source.regions.contains(region);
+    !source.restricted || (target.restricted && target.regions.iter().all(is_allowed))
 }
 
 /// Fails if this process would read the rows of a restricted keyspace outside its regions.
 pub(super) fn check_location(keyspace: &KeyspaceInfo, nodes: &Nodes) -> anyhow::Result<()> {
     let name = &keyspace.name;
-    let is_here = nodes.near.iter().any(|it| keyspace.regions.contains(it));
     let alternative = match keyspace.part_of.is_empty() {
         true => String::new(),
         false => format!(", or skip this part with --without {name}"),
     };
     ensure!(
-        !keyspace.restricted || is_here,
+        is_readable_from(keyspace, &nodes.near),
         "keyspace `{name}` is restricted to {}, but this command runs in {}; run it in an allowed \
          region with a local endpoint{alternative}",
         keyspace.regions.join(", "),

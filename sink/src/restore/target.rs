@@ -6,7 +6,7 @@ use hansa_client::admin::{ApplyTopologyRequest, KeyspaceInfo, TopologyReply};
 use tokio::time::{Instant, sleep};
 
 use super::calls::{RETRY_AFTER, SETTLES_WITHIN, find_nodes};
-use super::source::stays_within;
+use super::source::keeps_residency;
 use crate::connect::ConnectionOptions;
 use crate::nodes::Nodes;
 
@@ -38,7 +38,7 @@ pub(super) fn check_existing(
          differ; use --into to name a new keyspace"
     );
     ensure!(
-        !source.restricted || may_leave || stays_within(target, &source.regions),
+        may_leave || keeps_residency(source, target),
         "keyspace `{from}` is restricted to {}, but `{into}` is not; use --into to name a new \
          keyspace, or add --other-regions if the rows may be stored in other regions",
         source.regions.join(", ")

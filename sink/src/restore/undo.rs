@@ -19,7 +19,7 @@ use prost::Message as _;
 use super::calls::{Batch, Caller, archived_row, find_nodes};
 use super::history::{History, PastRow, sort_changes};
 use super::progress::{Progress, row_count};
-use super::source::{SourceOptions, check_location, settings_of, stays_within};
+use super::source::{SourceOptions, check_location, keeps_residency, settings_of};
 use super::spool::Spool;
 use super::time::{TimeArgument, describe, now_ms};
 use crate::archive::{Archive, RestorePoint};
@@ -203,7 +203,7 @@ impl Window {
         let (source, current) = (settings_of(archive, &point, nodes)?, nodes.keyspace(name));
         let current = current.filter(|it| {
             (&it.r#type, &it.encrypted_by) == (&source.r#type, &source.encrypted_by)
-                && (!source.restricted || stays_within(it, &source.regions))
+                && keeps_residency(&source, it)
         });
         let current = current.with_context(|| {
             format!(
