@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //!
-//! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches.
+//! * Memory does not depend on the size of the keyspace. Changes are sorted in temporary files, and rows are sent in batches. Only
+//!   `--keys-from` holds more: one shard of the keys of data subjects.
 //! * A restore checks all files that it needs before it writes the first row.
 //! * A restore records its time in the target keyspace before it writes the first row, so a keyspace never mixes two times.
 //! * Sending a row again is harmless, so a command can be killed at any moment.
@@ -35,7 +36,8 @@ mod undo;
 
 use std::collections::BTreeSet;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use hansa_backup::selection::{NAME_BYTES_MAX, is_name};
 use hansa_client::admin::KeyspaceInfo;
 
 use self::calls::{Caller, find_nodes};
@@ -78,12 +80,13 @@ pub(crate) struct Options {
 }
 
 /// The name becomes part of a topology edit, so it is checked here.
-fn keyspace_name(text: &str) -> Result<String, &'static str> {
-    let is_allowed =
-        |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || b"-_.".contains(&it);
-    match !text.is_empty() && text.bytes().all(is_allowed) {
+fn keyspace_name(text: &str) -> Result<String, String> {
+    match is_name(text) {
         true => Ok(text.to_owned()),
-        false => Err("expected characters from a-z, 0-9, `-`, `_` and `.`"),
+        false => Err(format!(
+            "use 1 to {NAME_BYTES_MAX} characters (a-z, 0-9, `-`, `_` and `.`), starting with a \
+             letter or digit"
+        )),
     }
 }
 
@@ -222,6 +225,14 @@ async fn prepare(options: &Options) -> anyhow::Result<(Archive, Nodes, Vec<Job>)
     let mut nodes = find_nodes(connection).await?;
     let jobs = find_jobs(options, &mut archive, &nodes).await?;
     let wanted = wanted_keyspaces(options, &archive, &nodes, &jobs)?;
+    // The name of a part is longer than the name in --into.
+    for KeyspaceInfo { name, .. } in &wanted {
+        ensure!(
+            is_name(name),
+            "the name of part `{name}` would exceed {NAME_BYTES_MAX} characters; use a shorter \
+             name with --into"
+        );
+    }
     target::creation(&wanted, &nodes)?;
     for job in &jobs {
         if !options.other_regions {
@@ -313,4 +324,20 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_name_follows_the_rule_of_the_cluster() {
+        let (longest, too_long) = ("x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1));
+        for name in ["orders-14.04_b", "1404", longest.as_str()] {
+            assert_eq!(keyspace_name(name).as_deref(), Ok(name));
+        }
+        for name in ["", "_x", "-x", ".x", "Orders", "a=b", too_long.as_str()] {
+            assert!(keyspace_name(name).is_err(), "{name}");
+        }
+    }
 }
