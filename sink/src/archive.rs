@@ -36,6 +36,7 @@ pub(crate) mod layout;
 pub(crate) mod segment;
 pub(crate) mod storage;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -124,14 +125,26 @@ impl Archive {
         Ok(manifest)
     }
 
-    /// Reads one shard of the full backup.
-    pub(crate) async fn rows(&self, point: &RestorePoint, shard: u32) -> anyhow::Result<RowReader> {
-        let manifest = self.manifest(point).await?;
-        let note = manifest.files.get(shard as usize);
-        let note = note.with_context(|| format!("the full backup has no shard {shard}"))?;
-        let path = layout::full_file(&point.chain, &point.full, &note.file);
+    /// Reads these shards of the full backup, one after the other.
+    pub(crate) async fn rows(
+        &self,
+        point: &RestorePoint,
+        indexes: impl IntoIterator<Item = u32>,
+    ) -> anyhow::Result<RowReader> {
+        let (manifest, mut shards) = (self.manifest(point).await?, VecDeque::new());
+        for index in indexes {
+            let note = manifest.files.get(index as usize);
+            let note = note.with_context(|| format!("the full backup has no shard {index}"))?;
+            let path = layout::full_file(&point.chain, &point.full, &note.file);
+            shards.push_back(ShardReader::new(
+                &self.storage,
+                path,
+                note,
+                manifest.plan.id,
+            ));
+        }
         Ok(RowReader {
-            shard: ShardReader::new(&self.storage, path, note, manifest.plan.id),
+            shards,
             key: self.key()?,
         })
     }
@@ -223,23 +236,30 @@ impl ShardReader {
     }
 }
 
-/// The rows of one shard of a full backup, in the order of their storage keys. Tombstones are included.
+/// The rows of some shards of a full backup. Each shard is in the order of its storage keys. Tombstones are included.
 pub(crate) struct RowReader {
-    shard: ShardReader,
+    /// The shards that were not read completely. Only the first one holds data.
+    shards: VecDeque<ShardReader>,
     key: Arc<Key>,
 }
 
 impl RowReader {
     /// Returns the rows of the next page.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<(ClusterId, Rows)>> {
-        let page = self.shard.next().await;
-        let decode = |page: StoredPage| -> anyhow::Result<_> {
-            let page = self.key.decrypt(&self.shard.expected.file, page);
-            let page = page.map_err(anyhow::Error::msg)?;
-            Ok(hansa_backup::page::rows(&page.page.into())?)
-        };
-        let rows = page.and_then(|it| it.map(decode).transpose());
-        rows.with_context(|| self.shard.pages.path().to_string())
+        while let Some(shard) = self.shards.front_mut() {
+            let page = shard.next().await;
+            let decode = |page: StoredPage| -> anyhow::Result<_> {
+                let page = self.key.decrypt(&shard.expected.file, page);
+                let page = page.map_err(anyhow::Error::msg)?;
+                Ok(hansa_backup::page::rows(&page.page.into())?)
+            };
+            let rows = page.and_then(|it| it.map(decode).transpose());
+            if let Some(rows) = rows.with_context(|| shard.pages.path().to_string())? {
+                return Ok(Some(rows));
+            }
+            self.shards.pop_front();
+        }
+        Ok(None)
     }
 }
 

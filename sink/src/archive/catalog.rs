@@ -218,7 +218,7 @@ impl Catalog {
         gaps
     }
 
-    pub(super) fn point(&self, keyspace: &str, time_ms: u64) -> anyhow::Result<RestorePoint> {
+    pub(crate) fn point(&self, keyspace: &str, time_ms: u64) -> anyhow::Result<RestorePoint> {
         let chains = self.chains_of(keyspace);
         if chains.is_empty() {
             bail!(

@@ -298,15 +298,13 @@ impl World {
 async fn restore(archive: &Archive, time_ms: u64) -> anyhow::Result<BTreeMap<Bytes, State>> {
     let point = archive.point(KEYSPACE, time_ms)?;
     let mut rows = BTreeMap::new();
-    for shard in 0..point.chain.keyspace.shards {
-        let mut reader = archive.rows(&point, shard).await?;
-        while let Some((_, page)) = reader.next().await? {
-            for (row, state) in page {
-                rows.insert(
-                    row.partition,
-                    RowState::from_full_backup(state, point.full.started_ms),
-                );
-            }
+    let mut reader = archive.rows(&point, 0..point.chain.keyspace.shards).await?;
+    while let Some((_, page)) = reader.next().await? {
+        for (row, state) in page {
+            rows.insert(
+                row.partition,
+                RowState::from_full_backup(state, point.full.started_ms),
+            );
         }
     }
     let mut reader = archive.changes(&point, time_ms)?;

@@ -102,7 +102,7 @@ pub(super) async fn copy_rows(
     let changes = changes.await?;
     let first = done.as_ref().map_or(0, |it| u32::from(it.shard().index));
     let shards = point.chain.keyspace.shards;
-    let mut history = History::new(archive, point, (first..shards).collect(), changes)?;
+    let mut history = History::open(archive, point, (first..shards).collect(), changes).await?;
     let mut upload = Upload {
         target,
         store,

@@ -3,6 +3,9 @@
 //! The archive stores changes in the order of time, so they are first sorted by row. They are then merged with the shards of the
 //! full backup, which are already sorted.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 
@@ -39,7 +42,7 @@ pub(super) async fn sort_changes(
     while let Some((_, changes)) = pages.next().await? {
         for change in &changes {
             let key = key_of(point, &change.row)?;
-            if change.logged.ms() <= until_ms && keep(&key, change) {
+            if keep(&key, change) {
                 sorter.add(key.as_bytes(), &change.to_record())?;
             }
         }
@@ -73,11 +76,8 @@ impl PastRow {
 }
 
 pub(super) struct History<'a> {
-    archive: &'a Archive,
     point: &'a RestorePoint,
-    /// The shards of the full backup that were not opened yet.
-    shards: BTreeSet<u32>,
-    shard: Option<RowReader>,
+    saved: RowReader,
     page: VecDeque<PastRow>,
     changes: Sorted,
     /// The first change that was not applied, and the key of its row.
@@ -86,17 +86,15 @@ pub(super) struct History<'a> {
 
 impl<'a> History<'a> {
     /// Reads only the given shards of the full backup. The states of rows in other shards are therefore incomplete.
-    pub(super) fn new(
-        archive: &'a Archive,
+    pub(super) async fn open(
+        archive: &Archive,
         point: &'a RestorePoint,
         shards: BTreeSet<u32>,
         changes: Sorted,
     ) -> anyhow::Result<History<'a>> {
         let mut history = History {
-            archive,
             point,
-            shards,
-            shard: None,
+            saved: archive.rows(point, shards).await?,
             page: VecDeque::new(),
             changes,
             next_change: None,
@@ -115,18 +113,9 @@ impl<'a> History<'a> {
 
     /// Reads until the page has a row, or the full backup has ended.
     async fn fill_page(&mut self) -> anyhow::Result<()> {
-        while self.page.is_empty() {
-            let Some(shard) = &mut self.shard else {
-                let Some(index) = self.shards.pop_first() else {
-                    return Ok(());
-                };
-                self.shard = Some(self.archive.rows(self.point, index).await?);
-                continue;
-            };
-            let Some((_, rows)) = shard.next().await? else {
-                self.shard = None;
-                continue;
-            };
+        while self.page.is_empty()
+            && let Some((_, rows)) = self.saved.next().await?
+        {
             let started_ms = self.point.full.started_ms;
             for (name, state) in rows {
                 self.page.push_back(PastRow {
@@ -139,7 +128,8 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    /// Returns the next row, as of the time of the restore point. All changes of the previous row must have been applied.
+    /// Returns the next row, as of the time of the restore point. All changes of the previous row must have been applied or
+    /// skipped.
     pub(super) async fn next_row(&mut self) -> anyhow::Result<Option<PastRow>> {
         self.fill_page().await?;
         let saved = self.page.front().map(|row| row.key.as_bytes());
@@ -158,15 +148,27 @@ impl<'a> History<'a> {
         Ok(Some(row))
     }
 
+    /// The row's next change, if it has another change through `until_ms`.
+    pub(super) fn peek(&self, row: &PastRow, until_ms: u64) -> Option<&LoggedChange> {
+        let (key, change) = self.next_change.as_ref()?;
+        (key == row.key.as_bytes() && change.logged.ms() <= until_ms).then_some(change)
+    }
+
     /// Applies the row's next change, and returns `false` if it has no more changes through `until_ms`.
     pub(super) fn apply_next(&mut self, row: &mut PastRow, until_ms: u64) -> anyhow::Result<bool> {
-        match &self.next_change {
-            Some((key, change)) if key == row.key.as_bytes() && change.logged.ms() <= until_ms => {
-                row.apply(change);
-            }
-            _ => return Ok(false),
-        }
+        let Some(change) = self.peek(row, until_ms) else {
+            return Ok(false);
+        };
+        row.apply(change);
         self.read_change()?;
         Ok(true)
+    }
+
+    /// Discards the row's remaining changes.
+    pub(super) fn skip_changes(&mut self, row: &PastRow) -> anyhow::Result<()> {
+        while self.peek(row, u64::MAX).is_some() {
+            self.read_change()?;
+        }
+        Ok(())
     }
 }

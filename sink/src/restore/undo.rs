@@ -271,22 +271,25 @@ impl Window {
             is_selected
         });
         let changes = changes.await?;
-        let mut history = History::new(archive, point, shards, changes)?;
+        let mut history = History::open(archive, point, shards, changes).await?;
         let (mut writes, mut batch) = (Spool::create(&temporary)?, Batch::default());
         let now = Hlc::from_ms(now_ms());
         while let Some(mut row) = history.next_row().await? {
+            if history.peek(&row, self.to_ms).is_none() {
+                history.skip_changes(&row)?;
+                continue;
+            }
             let before = row.state().cloned();
             while history.apply_next(&mut row, self.to_ms)? {}
-            let after = row.state().cloned();
-            let is_written = is_written_later(&mut history, &mut row)?;
-            if look_alike(before.as_ref(), after.as_ref(), now) {
+            if look_alike(before.as_ref(), row.state(), now) {
+                history.skip_changes(&row)?;
                 continue;
             }
             let changed = ArchivedRow {
-                window_end_state: after.as_ref().map(State::to_record).unwrap_or_default(),
+                window_end_state: row.state().map(State::to_record).unwrap_or_default(),
                 ..archived_row(&row.name, before.as_ref())
             };
-            if !is_written {
+            if !is_written_later(&mut history, &mut row)? {
                 batch.push(changed);
             } else if look_alike(before.as_ref(), row.state(), now) {
                 plan.add(self, &changed, UndoOutcome::Unchanged)?;
