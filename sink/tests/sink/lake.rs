@@ -1,7 +1,6 @@
 //! The table, read by DuckDB and delta-rs.
 
 mod history;
-mod node;
 mod s3;
 
 use std::collections::BTreeMap;

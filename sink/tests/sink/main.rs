@@ -12,6 +12,7 @@ mod history;
 mod import;
 mod kafka;
 mod lake;
+mod node;
 mod receiver;
 mod refusals;
 mod restore;

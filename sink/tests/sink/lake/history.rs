@@ -8,7 +8,7 @@ use hansa_client::{Cursor, Start};
 use serde_json::Value as Json;
 
 use super::newest;
-use super::node::Node;
+use crate::node::Node;
 use crate::world::until;
 
 /// The cursor in the cursor file with the highest position, and its time.

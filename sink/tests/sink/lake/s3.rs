@@ -6,7 +6,8 @@ use serde_json::Value as Json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::node::Node;
+use crate::backup::check_multipart_upload;
+use crate::node::Node;
 use crate::weed::{self, KEYS, Weed};
 use crate::world::{has_python, python, until};
 
@@ -122,4 +123,6 @@ async fn racing_sinks_write_each_change_to_s3_once_despite_kills_and_an_outage()
     );
     let counts: [u64; 4] = serde_json::from_str(&python(folder, &program)).unwrap();
     assert_eq!(counts, [written; 4]);
+
+    check_multipart_upload(&node, &store, "lake").await;
 }

@@ -8,17 +8,17 @@ use tempfile::TempDir;
 
 use crate::world::{Running, free_ports, hansa, sink, until};
 
-pub(super) struct Node {
+pub(crate) struct Node {
     _process: Running,
-    pub(super) folder: TempDir,
-    pub(super) client: Client,
+    pub(crate) folder: TempDir,
+    pub(crate) client: Client,
     /// The first port of a range. The node uses the first three.
-    pub(super) ports: u16,
+    pub(crate) ports: u16,
 }
 
 impl Node {
     /// Starts a node with the register keyspaces `data` and `alerts`.
-    pub(super) async fn start(environment: &[(&str, &str)]) -> Node {
+    pub(crate) async fn start(environment: &[(&str, &str)]) -> Node {
         let (folder, ports) = (TempDir::new().unwrap(), free_ports());
         let [clients, peers, metrics] = [0, 1, 2].map(|it| format!("127.0.0.1:{}", ports + it));
         let topology = format!(
@@ -59,7 +59,7 @@ impl Node {
     }
 
     /// Runs sinks. Their output is appended to the file that `log` reads.
-    pub(super) fn run(&self, sinks: &str, environment: &[(&str, &str)]) -> Running {
+    pub(crate) fn run(&self, sinks: &str, environment: &[(&str, &str)]) -> Running {
         let folder = self.folder.path();
         let (_, file) = tempfile::NamedTempFile::new_in(folder)
             .unwrap()
@@ -79,12 +79,12 @@ impl Node {
         command.spawn().map(Running).unwrap()
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
     /// Writes a key, and waits until level stable has delivered the write.
-    pub(super) async fn put_stable(&self, key: &str) {
+    pub(crate) async fn put_stable(&self, key: &str) {
         let mut changes = self.client.changes("data").key(key).stable();
         until("level stable", async || {
             changes.next().await.unwrap().is_ok()
