@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use hansa_client::Atomic;
 use serde_json::Value as Json;
 
 use crate::world::{World, recipe, until};
@@ -75,14 +76,17 @@ async fn writes_of_different_windows_are_not_added_up() {
     let world = World::start(false).await;
     let _running = world.run(&recipe("toml", "\"bursts\"").replace("1h", "1s"));
     until("the cursor", async || world.get("bursts").await.is_some()).await;
-    for _ in 0..2 {
-        for _ in 0..5 {
-            world.put("logins/slow", "").await;
-        }
-        tokio::time::sleep(Duration::from_millis(1100)).await;
-    }
+    // The changes of an atomic write have one timestamp, so they share a window however slow the machine is.
+    let logins = async |key: &str, count: u8| {
+        let writes = (0..count).fold(Atomic::of(key), |it, sort| it.put([sort], ""));
+        world.client.atomic("profiles", writes).await.unwrap();
+    };
+    logins("logins/slow", 5).await;
+    // More than one window passes. A longer delay does not change the outcome.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    logins("logins/slow", 5).await;
+    logins("logins/fast", 6).await;
     until("an alert", async || {
-        world.put("logins/fast", "").await;
         world.get("bursts/logins/fast").await.is_some()
     })
     .await;

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,14 +34,46 @@ async fn dead_letters(world: &World, sink: &str) -> Vec<String> {
     page.rows.iter().map(|it| format!("{it:?}")).collect()
 }
 
-/// The steps of each order that a receiver has taken, as they came.
-type Taken = Arc<Mutex<BTreeMap<String, Vec<u64>>>>;
+/// The state of a receiver of orders.
+#[derive(Default)]
+struct Orders {
+    /// The accepted steps of each order, in the order of their arrival.
+    accepted: Mutex<BTreeMap<String, Vec<u64>>>,
+    /// Whether the receiver accepts the first step of order 13.
+    is_repaired: AtomicBool,
+}
 
-/// Rejects every request with the first step of order 13. Fails each third change once, with the later events of its order.
-fn choosy(taken: &Taken, request: &Request, earlier: &[Request]) -> Answer {
+impl Orders {
+    fn start() -> (Arc<Orders>, Receiver) {
+        let orders = Arc::new(Orders::default());
+        let shared = Arc::clone(&orders);
+        let receiver = Receiver::start(move |request, earlier| choosy(&shared, request, earlier));
+        (orders, receiver)
+    }
+
+    /// The accepted steps of an order, without duplicates.
+    fn steps(&self, order: u64) -> Vec<u64> {
+        let (accepted, mut known) = (self.accepted.lock().unwrap(), BTreeSet::new());
+        let steps = accepted.get(&format!("orders/{order}"));
+        let steps = steps.into_iter().flatten().copied();
+        steps.filter(|it| known.insert(*it)).collect()
+    }
+
+    async fn await_last_step(&self, order: u64) {
+        until(&format!("order {order}"), async || {
+            self.steps(order).contains(&2)
+        })
+        .await;
+    }
+}
+
+/// Rejects every request with the first step of order 13 until the receiver is repaired. Fails each third change once, with the
+/// later events of its order.
+fn choosy(orders: &Orders, request: &Request, earlier: &[Request]) -> Answer {
     let is_bad = |it: &Json| it["subject"] == "orders/13" && it["data"]["step"] == 0;
-    if request.events.iter().any(is_bad) {
-        return status("500 Internal Server Error");
+    if request.events.iter().any(is_bad) && !orders.is_repaired.load(Ordering::SeqCst) {
+        // Without the header, the pause before the next try would grow with the duration of the test.
+        return status("500 Internal Server Error\r\nretry-after: 1");
     }
     let (mut failed, mut failed_orders) = (Vec::new(), BTreeSet::new());
     for event in &request.events {
@@ -52,8 +85,9 @@ fn choosy(taken: &Taken, request: &Request, earlier: &[Request]) -> Answer {
             failed_orders.insert(number("order"));
             failed.push(&event["id"]);
         } else {
-            let (mut taken, key) = (taken.lock().unwrap(), event["subject"].as_str().unwrap());
-            taken.entry(key.into()).or_default().push(number("step"));
+            let key = event["subject"].as_str().unwrap();
+            let mut accepted = orders.accepted.lock().unwrap();
+            accepted.entry(key.into()).or_default().push(number("step"));
         }
     }
     Some(("200 OK", json!({"failed": failed}).to_string()))
@@ -61,14 +95,27 @@ fn choosy(taken: &Taken, request: &Request, earlier: &[Request]) -> Answer {
 
 #[tokio::test]
 async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter() {
-    let (world, taken) = (World::start(false).await, Taken::default());
+    let world = World::start(false).await;
     world.shell(&recipe("sh", "whsec_"));
-    let noted = Arc::clone(&taken);
-    let receiver = Receiver::start(move |request, earlier| choosy(&noted, request, earlier));
-    let sinks = recipe("toml", "\"mails\"").replace("127.0.0.1:8080", &receiver.address)
-        + "batch = 20\ntries = 5\ntimeout = '2s'\n";
-    let mut running = world.run(&sinks);
+    let sink = |receiver: &Receiver, more: &str| {
+        recipe("toml", "\"mails\"").replace("127.0.0.1:8080", &receiver.address)
+            + "batch = 20\n"
+            + more
+    };
+    // A kill or a late acknowledgment also uses up a try. The sink that is killed therefore has no limit on tries, and the sink with
+    // a limit sees only the bad order.
+    let (orders, receiver) = Orders::start();
+    let patient = sink(&receiver, "")
+        .replace("\"mails\"", "\"patient\"")
+        .replace("dead_letters", "# dead_letters");
+    let (limited_orders, limited_receiver) = Orders::start();
+    let limited = sink(&limited_receiver, "tries = 3\ntimeout = '60s'\n")
+        .replace("\"orders/\"", "\"orders/13\"");
+    let _limited = world.run(&limited);
+    // The short timeout limits how long the node waits for the process after the kill.
+    let mut running = world.run(&format!("{patient}timeout = '2s'\n"));
     world.says("sink mails: reading changes").await;
+    world.says("sink patient: reading changes").await;
     for step in 0..3 {
         for order in 0..30 {
             let mut value = json!({"order": order, "step": step, "status": "paid"});
@@ -80,32 +127,31 @@ async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter(
         if step == 1 {
             until("a request", async || !receiver.events("/").is_empty()).await;
             drop(running);
-            running = world.run(&sinks);
+            running = world.run(&patient);
         }
     }
-    let have_ended = || {
-        let taken = taken.lock().unwrap();
-        taken.values().filter(|it| it.contains(&2)).count()
-    };
-    until("all other orders", async || have_ended() >= 29).await;
-    assert_eq!(dead_letters(&world, "mails").await, [""; 0], "they waited");
-    until("the order behind its dead letter", async || {
-        have_ended() == 30
+
+    // The bad step holds up only its own order.
+    for order in (0..30).filter(|it| *it != 13) {
+        orders.await_last_step(order).await;
+    }
+    assert!(orders.steps(13).is_empty());
+    orders.is_repaired.store(true, Ordering::SeqCst);
+    orders.await_last_step(13).await;
+    for order in 0..30 {
+        assert_eq!(orders.steps(order), [0, 1, 2], "order {order}");
+    }
+
+    // With a limit, the order continues after its dead letter.
+    limited_orders.await_last_step(13).await;
+    assert_eq!(limited_orders.steps(13), [1, 2]);
+    until("the dead letter", async || {
+        !dead_letters(&world, "mails").await.is_empty()
     })
     .await;
     let dead = dead_letters(&world, "mails").await;
     assert!(dead.len() == 1 && dead[0].contains("500"), "{dead:?}");
 
-    for (key, steps) in taken.lock().unwrap().iter() {
-        let mut known = BTreeSet::new();
-        let firsts: Vec<u64> = steps
-            .iter()
-            .copied()
-            .filter(|it| known.insert(*it))
-            .collect();
-        let from = usize::from(key == "orders/13");
-        assert_eq!(firsts, [0, 1, 2][from..], "{key}: {steps:?}");
-    }
     let events = receiver.events("/");
     assert!(events.iter().all(|it| it["data"]["status"] == "paid"));
     let ids: BTreeSet<_> = events.iter().map(|it| it["id"].as_str()).collect();
