@@ -84,9 +84,9 @@ fn tuning_charges_large_buffers_and_allocation_overhead_to_the_cache() {
     };
     assert_eq!(sizes(4, None), (4, 64));
     assert_eq!(sizes(16, None), (16, 64));
-    assert_eq!(sizes(128, None), (64, 144));
-    assert_eq!(sizes(256, None), (118, 256));
-    assert_eq!(sizes(8192, None), (6070, 256));
+    assert_eq!(sizes(128, None), (100, 88));
+    assert_eq!(sizes(256, None), (127, 160));
+    assert_eq!(sizes(8192, None), (5953, 256));
     assert_eq!(sizes(8192, Some(512)), (6148, 64), "a small disk");
 }
 

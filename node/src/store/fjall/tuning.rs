@@ -23,11 +23,21 @@ use crate::disk::DiskSpace;
 
 const MIB: u64 = 1 << 20;
 
-/// The smallest write buffer of the rows and of the logs, in bytes. Buffers of this size are not charged to the cache.
+/// The smallest write buffer of the rows and of the logs, in bytes.
 const BUFFER_BYTES_MIN: u64 = 8 * MIB;
 
 /// The largest write buffer, in bytes. The engine splits a flush at 64 MiB, and would count the second table as a run.
 const BUFFER_BYTES_MAX: u64 = 60 * MIB;
+
+/// The memory that the write buffers of the rows and logs take under a heavy load, as a multiple of one buffer's size.
+///
+/// Each of the two families has an active buffer and one that is being flushed. A compaction also keeps the buffer that was
+/// active at its start in memory until it ends (`merge_tables` in `lsm-tree`), and the allocator rounds up the size of each record.
+const BUFFERS_IN_MEMORY: u64 = 7;
+
+/// The memory of the write buffers that is not charged to the cache, in bytes. It is part of the 256 MiB that a node may use
+/// in addition to its cache.
+const BUFFER_MEMORY_UNCHARGED: u64 = 160 * MIB;
 
 /// The part of the block cache that is not reduced by [`block_capacity`], in bytes.
 const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;
@@ -72,14 +82,15 @@ impl Tuning {
 
     pub(super) fn new(cache_bytes: u64, disk_bytes: Option<u64>) -> Tuning {
         let level_bytes = disk_bytes.unwrap_or(u64::MAX) / DISK_DIVISOR;
-        let wanted = (cache_bytes / 4).min(level_bytes / RUNS_MIN);
+        let wanted = (cache_bytes / BUFFERS_IN_MEMORY).min(level_bytes / RUNS_MIN);
         let buffer_bytes = wanted.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) / MIB * MIB;
         // The pinned filters of level 0 take memory too, so the number of runs grows with the buffers.
-        let runs = (RUNS_MAX * buffer_bytes / BUFFER_BYTES_MAX).min(level_bytes / buffer_bytes);
+        let runs = (buffer_bytes / (2 * MIB)).min(level_bytes / buffer_bytes);
+        let charged = (BUFFERS_IN_MEMORY * buffer_bytes).saturating_sub(BUFFER_MEMORY_UNCHARGED);
         Tuning {
-            block_cache_bytes: block_capacity(cache_bytes - 2 * (buffer_bytes - BUFFER_BYTES_MIN)),
+            block_cache_bytes: block_capacity(cache_bytes - charged),
             buffer_bytes,
-            runs: runs.max(RUNS_MIN),
+            runs: runs.clamp(RUNS_MIN, RUNS_MAX),
         }
     }
 
