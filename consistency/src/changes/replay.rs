@@ -16,7 +16,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{RegionId, RowParts};
 use crate::limits::DELETED_MS;
 use crate::port::{Damaged, Family};
-use crate::record::Change;
+use crate::record::{Change, Record};
 use crate::request::Found;
 use crate::value::State;
 
@@ -74,6 +74,27 @@ impl Encode for LoggedChange {
     }
 }
 
+/// Computes [`LoggedChange::forgotten`] for an entry. Tombstones up to `retired` may have been collected, and `stored` reads the row's
+/// current record.
+fn collected_before(
+    logged: Hlc,
+    retired: Hlc,
+    stored: impl FnOnce() -> Result<Option<Record>, Damaged>,
+) -> Result<Hlc, Damaged> {
+    let earlier = Hlc::from_ms(logged.ms().saturating_sub(CONCURRENT_WITHIN_MS));
+    let forgotten = retired.min(earlier);
+    if forgotten == Hlc::ZERO {
+        return Ok(Hlc::ZERO);
+    }
+    // A write from a region that was cut off can lose to an old tombstone. That tombstone is then still stored, or the row is
+    // absent although the write is too recent to have been collected.
+    let has_lost = match stored()? {
+        Some(record) => record.ends().is_some_and(|ended| ended <= forgotten),
+        None => retired < logged,
+    };
+    Ok(if has_lost { Hlc::ZERO } else { forgotten })
+}
+
 impl ChangeReader<'_> {
     /// Reports one change of an entry, with the encoded [`LoggedChange`] as its value.
     pub(super) fn tell_logged(
@@ -87,19 +108,7 @@ impl ChangeReader<'_> {
             key: change.row.as_bytes().clone(),
             what: "a log entry contains an invalid row key".to_owned(),
         })?;
-        let earlier = Hlc::from_ms(hlc.ms().saturating_sub(CONCURRENT_WITHIN_MS));
-        let mut forgotten = self.resolved.retired.min(earlier);
-        // A write from a region that was cut off can lose to an old tombstone. That tombstone is then still stored, or the row is
-        // absent although the write is too recent to have been collected.
-        if forgotten > Hlc::ZERO {
-            let has_lost = match self.record(&change.row)? {
-                Some(record) => record.ends().is_some_and(|ended| ended <= forgotten),
-                None => self.resolved.retired < hlc,
-            };
-            if has_lost {
-                forgotten = Hlc::ZERO;
-            }
-        }
+        let forgotten = collected_before(hlc, self.resolved.retired, || self.record(&change.row))?;
         let logged = LoggedChange::new(row, change.state.clone(), hlc, forgotten);
         self.changes.push(RowChange {
             kind: Kind::Put,
@@ -188,6 +197,7 @@ crate::codec::round_trip::round_trip_tests!(LoggedChange);
 mod tests {
     use super::*;
     use crate::key::NodeId;
+    use crate::session::Context;
     use crate::value::Element;
     use crate::version::{Ballot, Dot, Origin, Stamp, Tag};
 
@@ -253,6 +263,56 @@ mod tests {
         row.apply(&change(register(3, 1000, None), 1000, 0));
         row.apply(&change(put.clone(), 900_000, 1000));
         assert_eq!(row.into_state(), put);
+    }
+
+    #[test]
+    fn change_reports_a_collection_only_if_it_can_have_followed_it() {
+        const LOGGED_MS: u64 = 900_000;
+        let record = |ms: u64, value: Option<&'static str>| {
+            let mut touched = Context::new();
+            touched.raise(RegionId(0), Hlc::from_ms(ms));
+            Some(Record {
+                state: register(0, ms, value),
+                deps: Context::new(),
+                touched,
+                chosen: Ballot::ZERO,
+                retired: false,
+            })
+        };
+        let concurrent_ms = LOGGED_MS - CONCURRENT_WITHIN_MS;
+        for (case, retired_ms, stored, expected_ms) in [
+            ("nothing was collected", 0, record(LOGGED_MS, Some("")), 0),
+            (
+                "the write is stored",
+                1000,
+                record(LOGGED_MS, Some("")),
+                1000,
+            ),
+            (
+                "the write is read much later",
+                LOGGED_MS,
+                record(LOGGED_MS, Some("")),
+                concurrent_ms,
+            ),
+            ("the old tombstone is stored", 1000, record(1000, None), 0),
+            (
+                "a later tombstone is stored",
+                1000,
+                record(1001, None),
+                1000,
+            ),
+            ("the write has lost to a collected tombstone", 1000, None, 0),
+            (
+                "the write was deleted and collected",
+                LOGGED_MS,
+                None,
+                concurrent_ms,
+            ),
+        ] {
+            let (logged, retired) = (Hlc::from_ms(LOGGED_MS), Hlc::from_ms(retired_ms));
+            let forgotten = collected_before(logged, retired, || Ok(stored)).unwrap();
+            assert_eq!(forgotten.ms(), expected_ms, "{case}");
+        }
     }
 
     #[test]
