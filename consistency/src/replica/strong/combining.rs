@@ -172,7 +172,7 @@ impl Replica {
         let Some(group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.end_round(row, group.round, group.round_ends);
+        self.end_attempt(row, group.round, group.round_ends);
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.strong.owners.forget(row),
@@ -457,7 +457,7 @@ impl Replica {
         let Some(mut group) = coordinator.and_then(|c| c.take_away(same)) else {
             return false;
         };
-        self.end_round(row, group.round, group.round_ends);
+        self.end_attempt(row, group.round, group.round_ends);
         self.strong.owners.forget(row);
         group.refused = true;
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {

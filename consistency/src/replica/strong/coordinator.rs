@@ -266,7 +266,7 @@ impl Replica {
             .get_mut(row)
             .and_then(|c| c.group.take());
         if let Some(group) = group {
-            self.end_round(row, group.round, group.round_ends);
+            self.end_attempt(row, group.round, group.round_ends);
         }
         self.next_group(turn, row);
     }
@@ -316,13 +316,13 @@ impl Replica {
         if let Some(group) = self.group_mut(row) {
             let old = std::mem::replace(&mut group.round, round);
             let ends = std::mem::replace(&mut group.round_ends, turn.now.monotonic + patience);
-            self.end_round(row, old, ends);
+            self.end_attempt(row, old, ends);
         }
         round
     }
 
     /// Ignores further responses of a round, and removes its timeout at `at`, which would wake the node for nothing.
-    pub(crate) fn end_round(&mut self, row: &Row, round: u64, at: Duration) {
+    pub(crate) fn end_attempt(&mut self, row: &Row, round: u64, at: Duration) {
         self.strong.proposals.remove(&round);
         self.timers
             .remove(&(at, Timer::Attempt(row.clone(), round)));
@@ -649,7 +649,7 @@ impl Replica {
 
     /// A group that is chosen: logs the value, answers when the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
-        self.end_round(row, group.round, group.round_ends);
+        self.end_attempt(row, group.round, group.round_ends);
         if let GroupPhase::Accept(proposal) = &group.phase {
             let results = self.results(turn, row, group, proposal);
             if !group.jobs.is_empty() {
@@ -701,7 +701,7 @@ impl Replica {
         let (round, ends) = (group.round, group.round_ends);
         let doublings = coordinator.attempts.min(4);
         coordinator.attempts += 1;
-        self.end_round(row, round, ends);
+        self.end_attempt(row, round, ends);
         let pause = round_trip.max(Duration::from_millis(1)) * 2u32.pow(doublings);
         let pause = pause.min(Duration::from_millis(BACKOFF_MS_MAX));
         let pause = self.random.jitter(pause);
@@ -760,7 +760,7 @@ impl Replica {
         let mut jobs = Vec::from(coordinator.queue);
         let groups = coordinator.group.into_iter().chain(coordinator.away);
         for group in groups.chain(coordinator.back) {
-            self.end_round(row, group.round, group.round_ends);
+            self.end_attempt(row, group.round, group.round_ends);
             jobs.extend(group.jobs);
         }
         jobs
