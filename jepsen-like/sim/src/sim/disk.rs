@@ -326,6 +326,15 @@ impl Disk {
         self.pending(&(family, key)).is_some()
     }
 
+    /// Whether a write to this key in a group up to `upto` is not synced yet.
+    pub(super) fn is_unsynced_upto(&self, family: Family, key: Bytes, upto: u64) -> bool {
+        let key = (family, key);
+        let unsynced = self.groups.iter().rev().take_while(|group| !group.synced);
+        unsynced
+            .filter(|group| group.number <= upto)
+            .any(|group| group.before.iter().any(|(written, _)| *written == key))
+    }
+
     /// The value that this key would have after a power failure.
     pub(super) fn synced(&self, family: Family, key: Bytes) -> Option<&Bytes> {
         let key = (family, key);

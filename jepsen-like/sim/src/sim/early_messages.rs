@@ -3,10 +3,14 @@
 //! The core decides which messages of the strong register may leave early. These invariants compare that decision with the simulated disk:
 //!
 //! - D1: the ballot and the clock of an early message are below the synced clock bound. A read request is exempt.
-//! - D2: an early message reports no row, accepted value or shard epoch that is not synced.
+//! - D2: an early vote reports no row or accepted value that is not synced. An early accept request follows no unsynced acceptance of
+//!   its row from an earlier step. No message leaves early while its shard epoch, its shard's watermark or the configuration is unsynced.
 //! - D3: after a restart that lost no synced data, a node keeps every promise that it had sent early.
+//! - D4: a promise leaves before its own record is synced only if the synced store has format 3.
+//! - D5: a vote leaves only when the sequence file covers its store sequence. Early messages meet this by definition, so it is checked
+//!   for the votes that waited for a sync.
 //!
-//! D1 and D2 show that a crash would do harm, even if the node does not crash. For D3, `world/interruptions.rs` crashes nodes between a
+//! All but D3 show that a crash would do harm, even if the node does not crash. For D3, `world/interruptions.rs` crashes nodes between a
 //! promise and its sync.
 
 use std::collections::BTreeMap;
@@ -14,12 +18,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
+use hansa_consistency::configuration::FORMAT_3;
+use hansa_consistency::effect::Effect;
 use hansa_consistency::key::Row;
 use hansa_consistency::layout;
 use hansa_consistency::message::{Envelope, Message, Vote};
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Replica;
-use hansa_consistency::version::{Ballot, ShardEpoch};
+use hansa_consistency::version::Ballot;
 
 use super::disk::Disk;
 
@@ -63,42 +69,78 @@ fn vote_in(message: &Message) -> Option<(&Vote, Ballot)> {
         | Message::Accepted { vote, ballot, .. } => Some((vote, *ballot)),
         Message::Delegate(group) => Some((&group.vote, group.ballot)),
         Message::Delegated(group) => Some((&group.vote, group.ballot)),
-        Message::ReadAnswer { vote, .. } => Some((vote, Ballot::ZERO)),
+        Message::Read { vote, .. } | Message::ReadAnswer { vote, .. } => Some((vote, Ballot::ZERO)),
         _ => None,
     }
 }
 
-/// The invariant that an early message violates.
-fn violated_by(envelope: &Envelope, disk: &Disk) -> Option<&'static str> {
-    let (vote, ballot) = vote_in(&envelope.message)?;
+/// The invariant that an early message violates. `earlier` is the newest group before the message's step.
+fn violated_by(envelope: &Envelope, disk: &Disk, earlier: u64) -> Option<&'static str> {
+    let message = &envelope.message;
+    let (Vote { row, .. }, ballot) = vote_in(message)?;
     let bound: Hlc = synced(disk, Bytes::from_static(layout::CLOCK));
-    if envelope.hlc.max(Hlc(ballot.n)) >= bound {
+    if !matches!(message, Message::Read { .. }) && envelope.hlc.max(Hlc(ballot.n)) >= bound {
         return Some("D1: the clock bound is not synced");
     }
-    let epoch = layout::epoch(vote.row.shard());
-    if disk.is_unsynced(Family::Meta, epoch.clone())
-        && synced::<ShardEpoch>(disk, epoch) < vote.epoch
-    {
-        return Some("D2: the shard epoch is not synced");
+    if disk.is_clean() {
+        return None;
     }
-    let is_unsynced = disk.is_unsynced(Family::Data, vote.row.as_bytes().clone())
-        || disk.is_unsynced(Family::Slot, layout::slot(&vote.row, layout::ACCEPTED));
-    (envelope.message.is_vote() && is_unsynced)
-        .then_some("D2: the row or its accepted value is not synced")
+    let is_unsynced = |key| disk.is_unsynced(Family::Meta, key);
+    if is_unsynced(layout::epoch(row.shard()))
+        || is_unsynced(layout::forgotten(row.shard()))
+        || is_unsynced(Bytes::from_static(layout::CONFIGURATION))
+    {
+        return Some("D2: the shard epoch, the watermark or the configuration is not synced");
+    }
+    let accepted = || layout::slot(row, layout::ACCEPTED);
+    if message.is_vote()
+        && (disk.is_unsynced(Family::Data, row.as_bytes().clone())
+            || disk.is_unsynced(Family::Slot, accepted()))
+    {
+        return Some("D2: the row or its accepted value is not synced");
+    }
+    if matches!(message, Message::Accept { .. })
+        && disk.is_unsynced_upto(Family::Slot, accepted(), earlier)
+    {
+        return Some("D2: an earlier acceptance of the proposer is not synced");
+    }
+    if promise_in(message).is_some()
+        && disk.is_unsynced(Family::Slot, layout::slot(row, layout::PROMISED))
+        && synced::<u64>(disk, Bytes::from_static(layout::FORMAT)) < u64::from(FORMAT_3)
+    {
+        return Some("D4: neither the promise nor format 3 is synced");
+    }
+    None
 }
 
 impl EarlyMessages {
-    /// Checks a message that leaves early. `disk` has all writes of the message's step.
-    pub(super) fn sent(&mut self, envelope: &Envelope, disk: &Disk) {
+    /// Checks a message that leaves early. `disk` has all writes of the message's step, and `earlier` is the newest group before that step.
+    pub(super) fn sent(&mut self, envelope: &Envelope, disk: &Disk, earlier: u64) {
         if let Some((row, ballot)) = promise_in(&envelope.message) {
             let promised = self.promises.entry(row.clone()).or_insert(ballot);
             *promised = ballot.max(*promised);
         }
-        if let Some(invariant) = violated_by(envelope, disk) {
-            let name = envelope.message.name();
-            self.violation
-                .get_or_insert_with(|| format!("{invariant}, but a message `{name}` left"));
+        if let Some(invariant) = violated_by(envelope, disk, earlier) {
+            self.report(invariant, &envelope.message);
         }
+    }
+
+    /// Checks the effects that leave after a sync.
+    pub(super) fn released(&mut self, effects: &[Effect], disk: &Disk) {
+        for effect in effects {
+            if let Effect::Send { envelope, .. } = effect
+                && envelope.message.is_vote()
+                && envelope.store_sequence > disk.sequence_file()
+            {
+                self.report("D5: the sequence file is behind", &envelope.message);
+            }
+        }
+    }
+
+    fn report(&mut self, invariant: &str, message: &Message) {
+        let name = message.name();
+        self.violation
+            .get_or_insert_with(|| format!("{invariant}, but a message `{name}` left"));
     }
 
     /// Checks a replica that was just opened. A node that `lost_data` recovers its votes in a new epoch instead.
@@ -109,6 +151,125 @@ impl EarlyMessages {
                     format!("D3: a restart lost the promise of {ballot:?} for row {row:?}")
                 });
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId};
+    use hansa_consistency::port::Write;
+    use hansa_consistency::register::proposer::Promise;
+    use hansa_consistency::version::ShardEpoch;
+
+    use super::*;
+
+    fn vote() -> Vote {
+        Vote {
+            row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
+            epoch: ShardEpoch::default(),
+            round: 1,
+        }
+    }
+
+    fn envelope(message: Message) -> Envelope {
+        Envelope {
+            cluster: ClusterId(1),
+            from: NodeId(0),
+            start: 1,
+            incarnation: 1,
+            store_sequence: 7,
+            configuration: 0,
+            hlc: Hlc(1),
+            also: Vec::new(),
+            message,
+        }
+    }
+
+    fn promise() -> Envelope {
+        envelope(Message::Promised {
+            vote: vote(),
+            ballot: Ballot::ZERO,
+            promise: Promise {
+                accepted: Ballot::ZERO,
+                value: None,
+                eventual: None,
+            },
+        })
+    }
+
+    fn write(disk: &mut Disk, family: Family, key: Bytes, value: &impl Encode) -> u64 {
+        let value = Some(value.to_record());
+        disk.write(&[Write { family, key, value }])
+    }
+
+    /// A disk with a synced clock bound above all test messages.
+    fn synced_disk() -> Disk {
+        let mut disk = Disk::default();
+        write(&mut disk, Family::Meta, layout::CLOCK.into(), &Hlc(100));
+        disk.settle();
+        disk
+    }
+
+    #[test]
+    fn a_read_request_needs_synced_metadata_but_no_clock_bound() {
+        let shard = vote().row.shard();
+        let read = envelope(Message::Read {
+            vote: vote(),
+            have: Ballot::ZERO,
+        });
+        let configuration = Bytes::from_static(layout::CONFIGURATION);
+        for key in [
+            layout::epoch(shard),
+            layout::forgotten(shard),
+            configuration,
+        ] {
+            let mut disk = Disk::default();
+            let group = write(&mut disk, Family::Meta, key, &1_u64);
+            assert!(violated_by(&read, &disk, group).is_some_and(|it| it.starts_with("D2")));
+            disk.sync(group);
+            assert_eq!(violated_by(&read, &disk, group), None);
+        }
+    }
+
+    #[test]
+    fn an_accept_request_may_precede_only_the_acceptance_of_its_own_step() {
+        let accept = envelope(Message::Accept {
+            vote: vote(),
+            ballot: Ballot::ZERO,
+            value: Arc::default(),
+            next: None,
+        });
+        let mut disk = synced_disk();
+        let key = layout::slot(&vote().row, layout::ACCEPTED);
+        let group = write(&mut disk, Family::Slot, key, &1_u64);
+        assert_eq!(violated_by(&accept, &disk, group - 1), None);
+        assert!(violated_by(&accept, &disk, group).is_some_and(|it| it.starts_with("D2")));
+    }
+
+    #[test]
+    fn a_promise_may_precede_its_record_only_in_format_3() {
+        let mut disk = synced_disk();
+        let format = u64::from(FORMAT_3);
+        let group = write(&mut disk, Family::Meta, layout::FORMAT.into(), &format);
+        let key = layout::slot(&vote().row, layout::PROMISED);
+        write(&mut disk, Family::Slot, key, &1_u64);
+        assert!(violated_by(&promise(), &disk, group).is_some_and(|it| it.starts_with("D4")));
+        disk.sync(group);
+        assert_eq!(violated_by(&promise(), &disk, group), None);
+    }
+
+    #[test]
+    fn a_released_vote_needs_the_sequence_file() {
+        for (sequence, is_violation) in [(6, true), (7, false)] {
+            let mut disk = synced_disk();
+            disk.write_sequence(sequence);
+            let (to, envelope) = (NodeId(1), promise());
+            let mut early = EarlyMessages::default();
+            early.released(&[Effect::Send { to, envelope }], &disk);
+            assert_eq!(early.violation.is_some(), is_violation);
         }
     }
 }

@@ -389,6 +389,13 @@ mod tests {
     }
 
     #[test]
+    fn a_vote_that_the_sequence_file_does_not_cover_is_detected() {
+        let caught = Candidate::of(Mutant::VoteBeforeSequence).catch(2).unwrap();
+        let mut properties = caught.also.iter().chain([&caught.by]);
+        assert!(properties.any(|it| it == "early_messages"), "{caught:?}");
+    }
+
+    #[test]
     fn the_newest_rules_of_the_core_are_missed_at_once() {
         for mutant in [
             Mutant::TimeoutSaysNotApplied,

@@ -501,6 +501,7 @@ impl Node {
         let (mut at_once, mut said) = (Vec::new(), Vec::new());
         let mut votes = false;
         let mut accepted = Vec::new();
+        let earlier = self.disk.newest();
         for effect in effects {
             match effect {
                 Effect::Persist(writes) => {
@@ -521,7 +522,7 @@ impl Node {
                 Effect::Reply { waits: false, .. } | Effect::Note(_) if !touched => {
                     at_once.push(effect);
                 }
-                Effect::Send { to, envelope } => match self.leaves_early(&envelope) {
+                Effect::Send { to, envelope } => match self.leaves_early(&envelope, earlier) {
                     true => at_once.push(Effect::Send { to, envelope }),
                     false => said.push(Effect::Send { to, envelope }),
                 },
@@ -542,15 +543,16 @@ impl Node {
         (at_once, said)
     }
 
-    /// Whether a message leaves without waiting for a sync. If it does, it is checked against the disk.
-    fn leaves_early(&mut self, envelope: &Envelope) -> bool {
+    /// Whether a message leaves without waiting for a sync. If it does, it is checked against the disk. `earlier` is the newest group
+    /// before the message's step.
+    fn leaves_early(&mut self, envelope: &Envelope, earlier: u64) -> bool {
         // The first test is cheaper, and rejects most messages.
         if !envelope.may_leave_early(self.disk.sequence_file())
             || !envelope.may_leave_early(synced_sequence(&self.disk))
         {
             return false;
         }
-        self.early.sent(envelope, &self.disk);
+        self.early.sent(envelope, &self.disk, earlier);
         if promise_in(&envelope.message).is_some() {
             self.work.get_or_insert(BackgroundWork::Promise);
         }

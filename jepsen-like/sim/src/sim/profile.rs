@@ -79,7 +79,7 @@ pub struct Profile {
     pub readers: bool,
     /// Syncs do nothing. Only a mutant's disks are like that.
     pub lying_sync: bool,
-    /// The sequence file is not synced with votes. Only a mutant's.
+    /// The sequence file is never written. Only the mutant `VoteBeforeSequence` sets this.
     pub sequence_late: bool,
     /// Reads do not see pending writes. Only a mutant's.
     pub hides_pending: bool,

@@ -462,6 +462,8 @@ impl World {
             if let Some(sequence) = said.sequence.filter(|_| !self.profile.sequence_late) {
                 node.disk.write_sequence(sequence);
             }
+            // A node cannot see that its disk ignores syncs, so that fault is left to the history checkers.
+            node.early.released(&said.effects, &node.disk);
         }
         for (row, vote) in &said.accepted {
             self.invariants.accepted(&self.topology, id, row, vote);
