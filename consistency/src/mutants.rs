@@ -727,6 +727,14 @@ rules! {
     UnsyncedStateReported: Simulator;
     /// An acceptance leaves the node, or counts as the proposer's own vote, before it is synced.
     AcceptanceSentEarly: Simulator;
+    /// A message of the strong register leaves the node before metadata, such as its shard epoch, is synced.
+    MessageSentBeforeMetadata: Stories("early_messages");
+    /// An accept request leaves the node before an earlier acceptance of the same row by that node is synced.
+    AcceptSentBeforeEarlierAcceptance: Stories("early_messages");
+    /// An accept request leaves the node before an eventual write that it absorbs is synced.
+    AcceptSentBeforeAbsorbedWrite: Stories("early_messages");
+    /// A promise leaves the node before its record is synced, although the store does not have format 3.
+    PromiseSentEarlyBeforeFormat3: Stories("early_messages");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -25,8 +25,12 @@ fn row(key: &str) -> Row {
 }
 
 fn cluster_of(format: u8, regions: u8, replicas: u16) -> Cluster {
+    cluster_with(Rules::default(), format, regions, replicas)
+}
+
+fn cluster_with(rules: Rules, format: u8, regions: u8, replicas: u16) -> Cluster {
     let topology = topology(regions, replicas);
-    let mut cluster = Cluster::in_format(format, Retention::default(), Rules::default(), topology);
+    let mut cluster = Cluster::in_format(format, Retention::default(), rules, topology);
     cluster.sends_early = true;
     wait(&mut cluster, 3000);
     cluster
@@ -70,6 +74,82 @@ fn watch(cluster: &mut Cluster, kind: &str) {
         from: cluster.machines.keys().copied().collect(),
         to: cluster.machines.keys().copied().collect(),
     });
+}
+
+/// Starts a strong write at the frozen node A. Returns whether its messages of this kind leave before A syncs.
+fn leaves_before_sync(cluster: &mut Cluster, kind: &str, expected: usize) -> bool {
+    watch(cluster, kind);
+    put(cluster, A, "key", Level::Strong);
+    let has_left = !cluster.post.held.is_empty();
+    cluster.sync(A);
+    assert_eq!(cluster.post.held.len(), expected, "`{kind}` messages");
+    has_left
+}
+
+/// Five regions, in which A is frozen and has a reserved ballot for the row.
+fn cluster_with_reserved_ballot(rules: Rules) -> Cluster {
+    let mut cluster = cluster_with(rules, FORMAT, 5, 1);
+    put(&mut cluster, A, "key", Level::Strong);
+    wait(&mut cluster, 1000);
+    freeze(&mut cluster, A);
+    cluster
+}
+
+fn proposal_precedes_absorbed_write(rules: Rules) -> bool {
+    let cluster = &mut cluster_with_reserved_ballot(rules);
+    put(cluster, A, "key", Level::Eventual);
+    leaves_before_sync(cluster, "accept", 4)
+}
+
+fn proposal_precedes_earlier_acceptance(rules: Rules) -> bool {
+    let cluster = &mut cluster_with_reserved_ballot(rules);
+    // The other regions choose a value without A. Released messages arrive immediately, so the clock bound of A stays valid.
+    watch(cluster, "accept");
+    put(cluster, A, "key", Level::Strong);
+    cluster.post.release(cluster.now);
+    watch(cluster, "accepted");
+    wait(cluster, 1);
+    cluster.post.release(cluster.now);
+    wait(cluster, 1);
+    leaves_before_sync(cluster, "accept", 4)
+}
+
+fn delegation_precedes_epoch(rules: Rules) -> bool {
+    let cluster = &mut cluster_with(rules, FORMAT, 3, 1);
+    freeze(cluster, A);
+    let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
+    cluster.feed(A, Event::AdoptEpoch { shard, epoch });
+    leaves_before_sync(cluster, "delegate", 1)
+}
+
+fn delegation_precedes_promise_in_format_2(rules: Rules) -> bool {
+    let cluster = &mut cluster_with(rules, FORMAT_CONFIGURED, 3, 1);
+    freeze(cluster, A);
+    leaves_before_sync(cluster, "delegate", 1)
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn mutants_that_send_too_early_are_detected() {
+    use hansa_consistency::mutants::Mutant;
+    let rules = Rules::without(Mutant::MessageSentBeforeMetadata);
+    assert!(delegation_precedes_epoch(rules));
+    let rules = Rules::without(Mutant::AcceptSentBeforeAbsorbedWrite);
+    assert!(proposal_precedes_absorbed_write(rules));
+    let rules = Rules::without(Mutant::PromiseSentEarlyBeforeFormat3);
+    assert!(delegation_precedes_promise_in_format_2(rules));
+    let rules = Rules::without(Mutant::AcceptSentBeforeEarlierAcceptance);
+    assert!(proposal_precedes_earlier_acceptance(rules));
+}
+
+#[test]
+fn a_delegation_waits_for_its_promise_before_format_3() {
+    assert!(!delegation_precedes_promise_in_format_2(Rules::default()));
+}
+
+#[test]
+fn a_proposal_waits_for_an_earlier_acceptance_of_its_row() {
+    assert!(!proposal_precedes_earlier_acceptance(Rules::default()));
 }
 
 #[test]
@@ -117,20 +197,9 @@ fn a_prepared_write_waits_only_for_acceptances_and_its_log_entry() {
 
 #[test]
 fn a_proposal_waits_for_the_eventual_write_that_it_absorbs() {
-    for absorbs in [false, true] {
-        let cluster = &mut cluster_of(FORMAT, 5, 1);
-        put(cluster, A, "key", Level::Strong);
-        wait(cluster, 1000);
-        freeze(cluster, A);
-        if absorbs {
-            put(cluster, A, "key", Level::Eventual);
-        }
-        watch(cluster, "accept");
-        put(cluster, A, "key", Level::Strong);
-        assert_eq!(cluster.post.held.is_empty(), absorbs);
-        cluster.sync(A);
-        assert_eq!(cluster.post.held.len(), 4);
-    }
+    let cluster = &mut cluster_with_reserved_ballot(Rules::default());
+    assert!(leaves_before_sync(cluster, "accept", 4));
+    assert!(!proposal_precedes_absorbed_write(Rules::default()));
 }
 
 #[test]
@@ -151,15 +220,7 @@ fn a_read_waits_only_for_writes_to_its_own_row() {
 
 #[test]
 fn no_message_leaves_in_an_epoch_that_is_not_synced() {
-    let cluster = &mut cluster_of(FORMAT, 3, 1);
-    freeze(cluster, A);
-    let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
-    cluster.feed(A, Event::AdoptEpoch { shard, epoch });
-    watch(cluster, "delegate");
-    put(cluster, A, "key", Level::Strong);
-    assert!(cluster.post.held.is_empty());
-    cluster.sync(A);
-    assert_eq!(cluster.post.held.len(), 1);
+    assert!(!delegation_precedes_epoch(Rules::default()));
 }
 
 #[test]

@@ -142,10 +142,14 @@ impl Dependencies {
                 writes.iter().for_each(|it| self.record(it, step.sequence));
             }
         }
+        let metadata = match step.rules.broken(Mutant::MessageSentBeforeMetadata) {
+            true => 0,
+            false => self.metadata,
+        };
         for envelope in envelopes(effects) {
             if envelope.message.states_its_dependency() {
                 let needed = self.needed_by(envelope, step);
-                envelope.store_sequence = needed.map_or(step.sequence, |it| it.max(self.metadata));
+                envelope.store_sequence = needed.map_or(step.sequence, |it| it.max(metadata));
             }
         }
         self.absorbed = false;
@@ -164,8 +168,14 @@ impl Dependencies {
             Message::Read { .. } => return Some(0),
             Message::Prepare { ballot, .. } => (*ballot, 0),
             Message::Accept { vote, ballot, .. } => {
-                let row = self.absorbed.then(|| self.written(Family::Data, &vote.row));
-                (*ballot, envelope.store_sequence.max(row.unwrap_or(0)))
+                let accepted = match rules.broken(Mutant::AcceptSentBeforeEarlierAcceptance) {
+                    true => 0,
+                    false => envelope.store_sequence,
+                };
+                let needs_row =
+                    self.absorbed && !rules.broken(Mutant::AcceptSentBeforeAbsorbedWrite);
+                let row = needs_row.then(|| self.written(Family::Data, &vote.row));
+                (*ballot, accepted.max(row.unwrap_or(0)))
             }
             Message::ReadAnswer { vote, .. } => (Ballot::ZERO, state_of(&vote.row)),
             Message::Promised { vote, ballot, .. } if step.has_format_3 => {
@@ -228,7 +238,8 @@ impl Replica {
     pub(crate) fn stamp_dependencies(&mut self, effects: &mut [Effect]) {
         let step = Step {
             sequence: self.store_sequence,
-            has_format_3: self.writes_format_3(),
+            has_format_3: self.writes_format_3()
+                || self.rules.broken(Mutant::PromiseSentEarlyBeforeFormat3),
             rules: self.rules,
         };
         self.strong.dependencies.stamp(effects, step);
