@@ -65,18 +65,19 @@ fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
 
 #[test]
 fn evicted_regions_begin_anew() {
-    // Not every seed of this profile ends in an eviction. These do.
-    for seed in [11, 14, 119] {
+    let is_evicted_and_readmitted = |&seed: &u64| {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
-        for note in [
+        let wanted = [
             Note::RegionEvicted,
             Note::DeletionForgotten,
             Note::Readmitted,
-        ] {
-            assert!(run.notes.contains_key(&note), "{seed}: {note:?}");
-        }
-    }
+        ];
+        wanted.iter().all(|note| run.notes.contains_key(note))
+    };
+    // Only some seeds end in an eviction, and a change to the core's timers changes which ones do.
+    let seeds = (11..=60).filter(is_evicted_and_readmitted);
+    assert_eq!(seeds.take(3).count(), 3);
 }
 
 #[test]
