@@ -17,7 +17,7 @@ use super::step::Turn;
 impl Replica {
     /// The row of the eventual view.
     pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
-        turn.read_row(row)
+        turn.decoded_row(row)
     }
 
     /// Whether another replica's row may be one whose deletion is forgotten: its sender had `retired` less than this replica, and all

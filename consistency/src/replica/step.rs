@@ -176,7 +176,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Reads and decodes a row.
-    pub(crate) fn read_row(&self, row: &Row) -> Result<Option<Record>, Damaged> {
+    pub(crate) fn decoded_row(&self, row: &Row) -> Result<Option<Record>, Damaged> {
         self.load(Family::Data, row.as_bytes())
     }
 
@@ -184,7 +184,7 @@ impl<'a> Turn<'a> {
     pub(crate) fn take_row(&mut self, row: &Row) -> Result<Option<Record>, Damaged> {
         match self.kept_row.take_if(|(kept, _)| *kept == *row) {
             Some((_, record)) => Ok(record),
-            None => self.read_row(row),
+            None => self.decoded_row(row),
         }
     }
 
