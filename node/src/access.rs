@@ -49,24 +49,24 @@ pub(crate) struct Access {
     node: NodeId,
     path: PathBuf,
     known: watch::Sender<KnownRules>,
-    /// When the last read began in which a majority confirmed them, on the driver's monotonic clock.
+    /// The start of the last read in which a majority confirmed the rules, on the driver's monotonic clock.
     confirmed: RwLock<Option<Duration>>,
-    /// The version that the file holds. Held while rules are taken.
+    /// The version in the file. The lock is held while new rules are applied.
     on_disk: Mutex<Option<u64>>,
 }
 
-/// What a node knows of the rules.
+/// A node's knowledge of the access rules.
 enum KnownRules {
-    /// Its data directory is new, or it never had to know.
+    /// The node does not know whether rules exist: its data directory is new, or it has never needed them.
     Nothing,
-    /// There are some: its copy can not be read, or it has none and a peer has.
+    /// Rules exist, but the node lacks them: its copy is unreadable, or only a peer has them.
     Missed,
-    /// Version 0 where it knows that there are none.
+    /// The rules are known. Version 0 means that the cluster has none.
     Rules(Arc<Users>),
 }
 
 impl Access {
-    /// With the rules that the file at `path` holds.
+    /// Loads the rules from the file at `path`.
     pub(crate) fn open(names: LiveNames, node: NodeId, path: PathBuf) -> Access {
         let read = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -105,17 +105,17 @@ impl Access {
         }
     }
 
-    /// The rules, unless they are not known.
+    /// The rules, if they are known.
     pub(crate) fn rules(&self) -> Option<Rules> {
         self.users().map(|it| it.rules.clone())
     }
 
-    /// Their version, unless they are not known.
+    /// The version of the rules, if they are known.
     pub(crate) fn version(&self) -> Option<u64> {
         self.users().map(|it| it.rules.version)
     }
 
-    /// Whether somebody is refused until the rules are known. Without certificates nobody is, on a new disk.
+    /// Whether callers are rejected until the rules are known. A node with a new disk and no certificates rejects no callers.
     pub(crate) fn are_missed(&self, has_certs: bool) -> bool {
         match *self.known.borrow() {
             KnownRules::Nothing => has_certs,
@@ -124,7 +124,7 @@ impl Access {
         }
     }
 
-    /// A peer applies rules: having none here does not let anybody in any more.
+    /// Records that a peer has rules. From now on, this node does not treat its lack of rules as open access.
     pub(crate) fn note_that_there_are_some(&self) {
         self.known.send_if_modified(|known| {
             let is_news = matches!(known, KnownRules::Nothing);
@@ -135,9 +135,9 @@ impl Access {
         });
     }
 
-    /// Returns when they are known.
+    /// Waits until the rules are known.
     pub(crate) async fn learned(&self) {
-        // The sender is this one.
+        // This cannot fail, because `self` owns the sender.
         let _ = self
             .known
             .subscribe()
@@ -145,12 +145,12 @@ impl Access {
             .await;
     }
 
-    /// Whether the rules deny the certificate that was shown.
+    /// Whether the rules deny the caller's certificate.
     pub(crate) fn denies(&self, shown: &Credentials) -> bool {
         matches!(&*self.known.borrow(), KnownRules::Rules(users) if users.deny(shown))
     }
 
-    /// For how long no majority has confirmed them; `None` when none did since the start.
+    /// The time since a majority last confirmed the rules, or `None` if that has not happened since startup.
     pub(crate) fn age(&self, now: Duration) -> Option<Duration> {
         let confirmed = *self
             .confirmed
@@ -159,14 +159,14 @@ impl Access {
         confirmed.map(|at| now.saturating_sub(at))
     }
 
-    /// Whether it is time to ask a majority, for the sake of users with `offline`.
+    /// Whether the rules are due for confirmation by a majority. Only users with the setting `offline` require this.
     pub(crate) fn want_confirmation(&self, now: Duration) -> bool {
         let every = self.users().and_then(|it| it.shortest_offline);
         let every = every.map(|offline| CONFIRM_EVERY.min(offline / 10));
         every.is_some_and(|every| self.age(now).is_none_or(|age| age > every))
     }
 
-    /// No rules were newer than these at this moment.
+    /// Records that no newer rules existed at time `at`.
     pub(crate) fn confirm(&self, at: Duration) {
         let mut confirmed = self
             .confirmed
@@ -175,12 +175,12 @@ impl Access {
         *confirmed = (*confirmed).max(Some(at));
     }
 
-    /// Applies rules, unless they are older than those that are known, and writes them to the disk.
+    /// Applies the rules unless newer ones are known, and saves them to disk.
     ///
     /// # Errors
-    /// When they can not be written: they count, and the next call tries again.
+    /// If the rules cannot be saved. They are still in effect, and the next call tries again.
     pub(crate) fn take(&self, rules: &Rules) -> io::Result<()> {
-        // A panic elsewhere leaves a whole number.
+        // The version stays valid even if another thread panicked.
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(rules.version) > self.version() {
             let users = Users::of(rules.clone());

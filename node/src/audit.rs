@@ -38,34 +38,34 @@ use crate::lock::lock;
 use crate::metrics::Metrics;
 use crate::settings::LiveNames;
 
-/// The folder in the data directory.
+/// The log's folder in the data directory.
 const FOLDER: &str = "audit";
 
-/// A call as the log tells it. Nothing in it is a client's own text.
+/// A call as the log records it. No field contains text that a client chose.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Call {
     pub(crate) who: Arc<str>,
     pub(crate) from: RegionId,
     pub(crate) did: &'static str,
     pub(crate) keyspace: Option<KeyspaceId>,
-    /// `ok`, `begun`, or the reason of a refusal.
+    /// `ok`, `begun`, or the reason of an error.
     pub(crate) outcome: &'static str,
 }
 
-/// One node's log.
+/// The audit log of one node.
 pub(crate) struct Audit {
     names: LiveNames,
     metrics: Arc<Metrics>,
     folder: PathBuf,
-    /// Calls that are not written yet; under `None` those for which there was no room.
+    /// The counts of calls that are not written yet. Calls that exceed the map's capacity are counted under `None`.
     counts: Mutex<HashMap<Option<Call>, u64>>,
     files: Mutex<Files>,
-    /// Apart from the files, so that nobody who asks for it waits for the disk.
+    /// Has its own lock, so that reading the head never waits for the disk.
     head: Mutex<Head>,
 }
 
 impl Audit {
-    /// That in this data directory. Touches no file: a node whose log can not be written serves data all the same.
+    /// Creates the log for this data directory. Does not access any file, so a node whose log is not writable still serves data.
     pub(crate) fn new(dir: &Path, names: LiveNames, node: NodeId, metrics: Arc<Metrics>) -> Audit {
         let folder = dir.join(FOLDER);
         let files = Files::new(
@@ -94,7 +94,7 @@ impl Audit {
         *counts.entry(call.filter(|_| has_room)).or_default() += count;
     }
 
-    /// A call in words.
+    /// Converts a call to an event, with names instead of IDs.
     pub(crate) fn event(&self, call: &Call) -> Event {
         let names = self.names.get();
         Event {
@@ -106,10 +106,10 @@ impl Audit {
         }
     }
 
-    /// Writes what was counted, then these; all is durable when it returns. Blocks.
+    /// Writes the pending counts and then `events`, and blocks until they are durable.
     ///
     /// # Errors
-    /// The disk's. What was counted is written next time.
+    /// If the disk fails. The counts are kept for the next call.
     pub(crate) fn write(&self, events: Vec<Event>) -> io::Result<()> {
         let mut files = lock(&self.files);
         let counts = std::mem::take(&mut *lock(&self.counts));
@@ -145,7 +145,7 @@ impl Audit {
         lock(&self.head).clone()
     }
 
-    /// A page of the log from a file and a place in it on, and where the next one begins. Blocks.
+    /// Reads a page of the log, starting at a file number and an offset. Also returns the start of the next page. Blocks.
     pub(crate) fn page(&self, from: (u64, u64)) -> io::Result<(Vec<u8>, (u64, u64))> {
         let _no_half_lines = lock(&self.files);
         files::page(&self.folder, from)

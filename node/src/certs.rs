@@ -24,21 +24,21 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::access::Who;
 use crate::settings::{Derived, LiveNames, Names, Plain, Settings};
 
-/// A node's certificates, and who may do without.
+/// A node's certificates, and its policy for connections without TLS.
 pub struct Certs {
     dir: PathBuf,
     node: String,
     cluster: String,
     plain: Plain,
-    /// The nodes by what their certificates name them.
+    /// The nodes by the DNS names in their certificates.
     nodes: Derived<BTreeMap<String, NodeId>>,
     ready: RwLock<LoadedCerts>,
 }
 
-/// What a new connection begins with.
+/// The certificates and TLS configurations for new connections.
 #[derive(Clone)]
 struct LoadedCerts {
-    /// When the files were written.
+    /// The modification times of the files.
     written: Vec<Option<SystemTime>>,
     identity: Identity,
     validity: Validity,
@@ -47,7 +47,7 @@ struct LoadedCerts {
     peers: Arc<ServerConfig>,
 }
 
-/// Of several nodes with one name the newest.
+/// If several nodes have had the same name, the name maps to the newest one.
 fn by_dns_name(names: &Names) -> BTreeMap<String, NodeId> {
     let named = |name: &str| {
         let certified = dns_name(Kind::Node, name, names.cluster_id());
@@ -102,12 +102,12 @@ impl Certs {
         ready.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The certificate that is shown now, with its key.
+    /// The certificate that the node currently presents, with its key.
     pub(crate) fn identity(&self) -> Option<Identity> {
         Some(self.ready().identity)
     }
 
-    /// What answers on a port for nodes, or for clients.
+    /// The TLS server configuration for the peer port or the client port.
     pub(crate) fn answering(&self, shown: Shown) -> Arc<ServerConfig> {
         match shown {
             Shown::Always => self.ready().peers,
@@ -115,23 +115,23 @@ impl Certs {
         }
     }
 
-    /// What dials a peer, and believes nobody else to be it.
+    /// A TLS dialer that accepts only the certificate of this peer.
     pub(crate) fn dialler(&self, peer: &str) -> io::Result<Dialler> {
         let name = dns_name(Kind::Node, peer, &self.cluster);
         Dialler::expecting(self.ready().dialling, name)
     }
 
-    /// Whether links that do not stand with TLS are tried without.
+    /// Whether a peer link falls back to plaintext if TLS fails.
     pub(crate) fn plain_links(&self) -> bool {
         self.plain == Plain::Accept
     }
 
-    /// Who speaks plain text from this address; `None` if nobody may.
+    /// The identity of a plaintext connection from this address, or `None` if such a connection is not allowed.
     pub(crate) fn plain(&self, from: IpAddr, shown: Shown) -> Option<Who> {
         in_plain_text(self.plain, from, shown)
     }
 
-    /// Who showed this certificate.
+    /// The identity of a caller that presented this certificate, or no certificate.
     pub(crate) fn who(&self, shown: Option<&CertificateDer<'_>>) -> Who {
         let Some(shown) = shown else {
             return match self.plain {
@@ -184,7 +184,7 @@ fn in_plain_text(plain: Plain, from: IpAddr, shown: Shown) -> Option<Who> {
     }
 }
 
-/// When the files of a node were written. Kubernetes replaces them by links: what counts is where those lead.
+/// The modification times of a node's files. Symbolic links are followed, because Kubernetes replaces the files through links.
 fn written(dir: &Path, node: &str) -> Vec<Option<SystemTime>> {
     let files = [CA.to_owned(), format!("{node}.crt"), format!("{node}.key")];
     let time = |file| dir.join(file).metadata().and_then(|it| it.modified()).ok();

@@ -23,10 +23,10 @@ use crate::access::Denial;
 use crate::cipher::hex;
 use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 
-/// The domain of every reason, as `google.rpc.ErrorInfo` wants one.
+/// The domain of all reasons, which `google.rpc.ErrorInfo` requires.
 pub const DOMAIN: &str = "hansa";
 
-/// Reasons that only the edge of a node gives; the others are [`Reason::ALL`].
+/// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
 pub const EDGE_REASONS: [&str; 22] = [
     "CHANGE_REFUSED",
     "CHANGE_UNDER_WAY",
@@ -64,7 +64,7 @@ struct Details {
     current: Option<v1::BatchRow>,
 }
 
-/// A refused request on its way to a client.
+/// An error that is returned to a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     code: Code,
@@ -72,17 +72,17 @@ pub struct Failure {
     pub reason: &'static str,
     /// Whether anything was applied.
     pub applied: Applied,
-    /// What was wrong and what to do; without keys and values.
+    /// The problem and how to fix it. Never contains keys or values.
     pub message: String,
-    /// The request's field at fault; empty when none is.
+    /// The request field that caused the error, or an empty string.
     pub field: &'static str,
     /// For a failed condition: the row's version.
     pub etag: Box<[u8]>,
-    /// What the session has seen by learning this.
+    /// A session token that covers the writes that this error reveals.
     pub session_token: Box<[u8]>,
-    /// When repeating makes sense.
+    /// The time to wait before a retry, if a retry can succeed.
     pub retry_after: Option<Duration>,
-    /// Behind one pointer, because every request has room for a failure.
+    /// Stored behind one pointer, because the size of a failure adds to the size of every request.
     details: Option<Arc<Details>>,
 }
 
@@ -101,13 +101,13 @@ impl Failure {
         }
     }
 
-    /// A field is out of its bounds.
+    /// A field has an invalid value.
     pub fn invalid(field: &'static str, message: impl Into<String>) -> Failure {
         let reason = Reason::Invalid.name();
         Failure::new(Code::InvalidArgument, reason, message).at(field)
     }
 
-    /// The topology names no such keyspace.
+    /// The topology has no such keyspace.
     pub fn unknown_keyspace() -> Failure {
         Failure::refused(
             Reason::UnknownKeyspace,
@@ -116,17 +116,17 @@ impl Failure {
         .at("keyspace")
     }
 
-    /// The keyspace's type does not know the call.
+    /// The keyspace's type does not support the call.
     pub fn wrong_type(field: &'static str, message: impl Into<String>) -> Failure {
         Failure::refused(Reason::WrongType, message).at(field)
     }
 
-    /// The call is not offered at this level.
+    /// The call is not supported at this level.
     pub fn level_not_supported(message: impl Into<String>) -> Failure {
         Failure::refused(Reason::LevelNotSupported, message).at("options.level")
     }
 
-    /// No majority of regions answers as soon as a wish wants it.
+    /// A majority of regions cannot be reached within the time limit of a consistency preference.
     pub fn too_far(within: Duration, quorum: Duration) -> Failure {
         let message = format!(
             "reaching a majority of regions takes {} ms, but the request allows only {} ms; \
@@ -137,7 +137,7 @@ impl Failure {
         Failure::new(Code::Unavailable, "TOO_FAR", message).at("options.wishes")
     }
 
-    /// The client knows another topology.
+    /// The client expects another topology epoch.
     pub fn epoch_differs(theirs: u64, ours: u64) -> Failure {
         let message = format!(
             "the request expects topology epoch {theirs}, but this node is at epoch {ours}; \
@@ -147,17 +147,17 @@ impl Failure {
             .at("options.epoch")
     }
 
-    /// The cluster does not make this change of its topology.
+    /// The cluster rejects this topology change.
     pub fn change_refused(message: impl Into<String>) -> Failure {
         Failure::new(Code::FailedPrecondition, "CHANGE_REFUSED", message)
     }
 
-    /// Data is moving for another change of the topology.
+    /// The rebalancing for another topology change is in progress.
     pub fn change_under_way(message: impl Into<String>) -> Failure {
         Failure::new(Code::FailedPrecondition, "CHANGE_UNDER_WAY", message)
     }
 
-    /// The session token can not be used.
+    /// The session token is not valid.
     pub fn token(error: &TokenError) -> Failure {
         let (code, reason) = match error {
             TokenError::Malformed => (Code::InvalidArgument, "SESSION_TOKEN_MALFORMED"),
@@ -170,14 +170,14 @@ impl Failure {
         Failure::new(code, reason, error.to_string()).at("options.session_token")
     }
 
-    /// The page token can not be used.
+    /// The page token is not valid.
     pub fn page_token() -> Failure {
         let message = "the page token is corrupted or belongs to another scan; restart the scan \
                        from the first page";
         Failure::new(Code::InvalidArgument, "PAGE_TOKEN_INVALID", message).at("page_token")
     }
 
-    /// The cursor can not be used.
+    /// The cursor is not valid.
     pub fn cursor(error: &CursorError) -> Failure {
         let why = match error {
             CursorError::Token(TokenError::FromFuture(ahead)) => {
@@ -201,7 +201,7 @@ impl Failure {
         Failure::new(Code::InvalidArgument, "CURSOR_INVALID", message).at("cursor")
     }
 
-    /// History is whole only from a later moment on, which is so long ago.
+    /// The cursor is older than the change history, which starts at `oldest_ms`. `ago` is the age of that time.
     pub fn cursor_too_old(oldest_ms: u64, ago: Duration) -> Failure {
         let message = format!(
             "the start position is older than this node's change history, which begins {} s ago \
@@ -213,12 +213,13 @@ impl Failure {
         Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", message)
     }
 
-    /// Whether it is that.
+    /// Whether the reason is `CURSOR_TOO_OLD`.
     pub(crate) fn is_cursor_too_old(&self) -> bool {
         self.reason == "CURSOR_TOO_OLD"
     }
 
-    /// Why another node tells no changes. That it is stopping, say, is nothing that a client should take for this one's word.
+    /// Converts the error of another node that was queried for changes. Most errors become `NOT_HERE`, so that a client does not
+    /// conclude, for example, that this node is stopping.
     pub(crate) fn of_neighbour(error: v1::Error) -> Failure {
         let same = [Reason::Invalid, Reason::TooStale, Reason::QuorumUnreachable];
         match same.into_iter().find(|it| it.name() == error.reason) {
@@ -243,7 +244,7 @@ impl Failure {
         Failure::new(Code::NotFound, "UNKNOWN_CONSUMER", message)
     }
 
-    /// A consumer of this name is made otherwise.
+    /// A consumer with this name exists with different settings.
     pub fn consumer_exists() -> Failure {
         let message = "a consumer with this name already exists with different settings, and \
                        its settings cannot be changed; choose another name, or delete the \
@@ -251,7 +252,7 @@ impl Failure {
         Failure::new(Code::AlreadyExists, "CONSUMER_EXISTS", message).at("name")
     }
 
-    /// Two sets share too little for their overlap to be told.
+    /// The overlap of two sets is too small to be reported.
     pub fn too_few(least: u32) -> Failure {
         let message = format!(
             "the overlap is too small to report: rounded down to a multiple of ten, the sets \
@@ -260,7 +261,7 @@ impl Failure {
         Failure::new(Code::FailedPrecondition, "TOO_FEW", message)
     }
 
-    /// What the rows of one atomic write show is more than a reply holds.
+    /// The rows that one atomic write changed do not fit into one reply.
     pub fn changes_too_large() -> Failure {
         let message = "the rows changed by one write do not fit into one reply; set `keys_only` \
                        and read the rows individually";
@@ -276,7 +277,7 @@ impl Failure {
         Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("keys")
     }
 
-    /// A bundle alone fills more than a page: its many registers all repeat its long key.
+    /// A single bundle exceeds the size of a reply, because each of its registers repeats its key.
     pub fn bundle_too_large() -> Failure {
         let message = "the registers of this bundle do not fit into one reply, because each \
                        register repeats the bundle's key; set `sort_prefix`, or read the \
@@ -284,7 +285,7 @@ impl Failure {
         Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("sort_prefix")
     }
 
-    /// The request is longer than anything that is read.
+    /// The request exceeds the size limit and was not read.
     pub fn request_too_large(most: usize) -> Failure {
         let message = format!(
             "the request is larger than {most} bytes and was not processed; split it into \
@@ -293,12 +294,12 @@ impl Failure {
         Failure::invalid("", message)
     }
 
-    /// The call is served elsewhere.
+    /// The call is not served here.
     pub fn not_served(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unimplemented, "NOT_SERVED", message)
     }
 
-    /// What is asked for does not leave these regions.
+    /// The requested data must not leave these regions.
     pub fn residency(what: &str, regions: Vec<String>) -> Failure {
         let message = format!(
             "{what} is available only in {}; both the node that receives the request and the \
@@ -314,22 +315,22 @@ impl Failure {
         }
     }
 
-    /// A key can not be made or read now.
+    /// An encryption key cannot be created or read now.
     pub fn key_unreachable(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unavailable, "KEY_UNREACHABLE", message)
     }
 
-    /// The edge refuses for a reason that the core has, too. Nothing was applied.
+    /// A request handler rejects a request for one of the core's reasons. Nothing was applied.
     pub fn refused(reason: Reason, message: impl Into<String>) -> Failure {
         Failure::of(ClusterId(0), Refusal::not_applied(reason, message))
     }
 
-    /// Whether it has this reason.
+    /// Whether the failure has this reason.
     pub fn is(&self, reason: Reason) -> bool {
         self.reason == reason.name()
     }
 
-    /// Something that can not happen did. A write may have been applied.
+    /// An internal error. A write may have been applied.
     pub fn internal(message: impl Into<String>) -> Failure {
         Failure {
             applied: Applied::Maybe,
@@ -337,7 +338,7 @@ impl Failure {
         }
     }
 
-    /// The deadline passed without the core's word: the driver is stuck.
+    /// The deadline passed without a reply from the core, because the driver is stuck.
     pub fn late(applied: Applied) -> Failure {
         let message =
             "the deadline passed because this node is responding very slowly; use another node";
@@ -348,18 +349,18 @@ impl Failure {
         }
     }
 
-    /// The node is kept free of clients, or is about to stop.
+    /// The node does not accept clients, for example because it is drained or stopping.
     pub fn closed(why: &'static str) -> Failure {
         let message = format!("this node is {why}; send the request to another node");
         Failure::refused(Reason::ShuttingDown, message)
     }
 
-    /// The node is kept free of clients.
+    /// The node is drained.
     pub fn drained() -> Failure {
         Failure::closed("drained")
     }
 
-    /// The core's refusal.
+    /// Converts an error of the core.
     pub fn of(cluster: ClusterId, refusal: Refusal) -> Failure {
         let (code, retry_after) = kind(refusal.reason);
         Failure {
@@ -371,18 +372,18 @@ impl Failure {
         }
     }
 
-    /// The same failure, blamed on a field.
+    /// Sets the field that caused the failure.
     pub fn at(self, field: &'static str) -> Failure {
         Failure { field, ..self }
     }
 
-    /// The same failed condition, with the row's current contents.
+    /// Adds the row's current contents to a failed condition.
     pub(crate) fn with_current(mut self, row: v1::BatchRow) -> Failure {
         Arc::make_mut(self.details.get_or_insert_default()).current = Some(row);
         self
     }
 
-    /// As the status of a unary call. `server` is the node's hybrid clock, zero where there is none.
+    /// Converts the failure to the status of a unary call. `server` is the node's hybrid clock, or zero if there is none.
     pub fn into_status(self, server: Hlc) -> Status {
         let mut metadata = HashMap::new();
         metadata.insert("applied".to_owned(), applied_name(self.applied).to_owned());
@@ -413,7 +414,7 @@ impl Failure {
         Status::with_error_details(self.code, self.text(), details)
     }
 
-    /// As a Pipe says it. `server` is the node's hybrid clock.
+    /// Converts the failure to the error message of a Pipe. `server` is the node's hybrid clock.
     pub fn into_error(self, server: Hlc) -> v1::Error {
         let retry_after = self.retry_after.unwrap_or_default();
         let message = self.text();
@@ -433,7 +434,7 @@ impl Failure {
         }
     }
 
-    /// The HTTP status that fits, as `google.rpc.Code` names them.
+    /// The corresponding HTTP status, as documented for `google.rpc.Code`.
     pub fn http_status(&self) -> u16 {
         match self.code {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
@@ -494,7 +495,7 @@ impl From<Denial> for Failure {
     }
 }
 
-/// The code of each reason, and when a retry makes sense: one table for unary calls and Pipes.
+/// The gRPC code and the retry delay of each reason. Unary calls and Pipes share this table.
 fn kind(reason: Reason) -> (Code, Option<Duration>) {
     let after = |ms| Some(Duration::from_millis(ms));
     match reason {
@@ -515,7 +516,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         Reason::AwaitingReadmission | Reason::BacklogFull => (Code::Unavailable, after(5000)),
         Reason::StoreFailed | Reason::ShuttingDown => (Code::Unavailable, after(1000)),
         Reason::DeadlineExceeded => (Code::DeadlineExceeded, None),
-        // Not ABORTED: that one is safe to read and try again, this one is not.
+        // Not ABORTED, which tells a client that it is safe to read and try again.
         Reason::UnknownOutcome => (Code::Unknown, None),
         Reason::Overloaded => (Code::ResourceExhausted, after(100)),
         Reason::Damaged | Reason::SessionLost => (Code::DataLoss, None),
@@ -527,8 +528,8 @@ pub fn broken_stream(message: impl Into<String>) -> Failure {
     Failure::invalid("id", message)
 }
 
-/// What a request means that the transport could not read: nothing of it was begun. `None` when the status says
-/// something else, a broken connection as a rule.
+/// Converts the status of a request that the transport could not decode, and that therefore was not started. Returns `None` for any
+/// other status, which usually means a broken connection.
 pub fn unreadable(status: &Status) -> Option<Failure> {
     if !status.details().is_empty() {
         return None;
@@ -544,17 +545,17 @@ pub fn unreadable(status: &Status) -> Option<Failure> {
     }
 }
 
-/// Refuses a peer's stream.
+/// Rejects a peer's stream.
 pub fn refused_peer(message: impl Into<String>) -> Status {
     Status::new(Code::FailedPrecondition, message)
 }
 
-/// Ends a peer's stream that says what can not be understood.
+/// Ends a peer's stream that contains an invalid message.
 pub fn garbled_peer(message: impl Into<String>) -> Status {
     Status::new(Code::InvalidArgument, message)
 }
 
-/// The name in error metadata.
+/// The name of an `Applied` value in error metadata.
 fn applied_name(applied: Applied) -> &'static str {
     match applied {
         Applied::No => "NO",
@@ -653,7 +654,7 @@ mod tests {
         assert!(Reason::ALL.iter().all(|reason| kind(*reason).0 != Code::Ok));
     }
 
-    /// Of a code, as gRPC writes it.
+    /// The name of a code in gRPC's spelling.
     fn code_name(code: Code) -> String {
         let mut name = String::new();
         for letter in format!("{code:?}").chars() {

@@ -22,7 +22,7 @@ use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
 use crate::limits::{FEED_BELLS, FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
 use crate::lock::lock;
 
-/// What tells feeds apart: their source, and whether they tell ends.
+/// Identifies a feed: its source, and whether it reports expirations.
 type FeedKey = (ChangeSource, bool);
 
 /// The feeds of a node.
@@ -32,13 +32,13 @@ pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 /// The changes of one keyspace at one level.
 pub(crate) struct Feed {
     state: Mutex<FeedState>,
-    /// At least those of the tail's tip, where they are told.
+    /// The pending expirations, if this feed reports them. They are at least as new as the tail's tip.
     ends: Option<RwLock<Ends>>,
-    /// Whether a call has come since the last tip.
+    /// Whether a call has used the feed since the last tip.
     was_asked: AtomicBool,
-    /// Rung at every tip.
+    /// Notified at every tip.
     pub(crate) moved: Notify,
-    /// Rung at a change: the first at any, each other one at those of some partition keys.
+    /// Notified on changes. The first element covers all changes, and each other element covers one hash bucket of partition keys.
     bells: Vec<Notify>,
 }
 
@@ -55,7 +55,8 @@ impl AsRef<Resolved> for Tip {
 }
 
 impl Feeds {
-    /// The feed of a keyspace, with ends or without. It is started if there is none, and ends some time after the last one has let go of it.
+    /// Returns the feed of a keyspace, with or without expirations. The feed is started if necessary, and stops some time after its
+    /// last user has dropped it.
     pub(crate) fn of(
         &self,
         (source, ends): (ChangeSource, bool),
@@ -93,7 +94,8 @@ impl Feeds {
                 }
             };
             if let Some(why) = stops {
-                // All rows would be read again at each tip: calls are refused for a while, and a later one begins another feed.
+                // Continuing would read all rows again at each tip. Reject calls for a while, and then let a later call start a new
+                // feed.
                 feed.begin_anew(Some(Err(why)));
                 drop(tips);
                 tokio::time::sleep(FEED_LINGER).await;
@@ -101,7 +103,7 @@ impl Feeds {
                 return;
             }
             let mut all = lock(&self.0);
-            // One is the table's, one this task's.
+            // The map and this task each hold one reference.
             if feed.was_asked.swap(false, Ordering::Relaxed) || Arc::strong_count(&feed) > 2 {
                 used_at = Instant::now();
             } else if used_at.elapsed() > FEED_LINGER {
@@ -114,7 +116,7 @@ impl Feeds {
     }
 }
 
-/// Why there are no ends.
+/// The error for a feed that cannot report expirations.
 fn refusal(error: &ChangesError) -> Refusal {
     match error {
         ChangesError::TooManyEnds => Refusal::not_applied(
@@ -137,14 +139,14 @@ impl Feed {
         (tip.or_else(|| state.refusal.clone().map(Err)), cached)
     }
 
-    /// What is rung when rows of this one's partition key may have changed; without one, any rows.
+    /// The notification for possible changes to this row's partition key, or to any row if `key` is `None`.
     pub(crate) fn bell(&self, key: Option<&Row>) -> &Notify {
         let partition = key.and_then(|it| partition_prefix(it.as_bytes()));
         let place = |it| 1 + xxhash_rust::xxh3::xxh3_64(it) as usize % FEED_BELLS;
         &self.bells[partition.map_or(0, place)]
     }
 
-    /// One page from the store. May wait for the disk.
+    /// Reads one page from the store. May block on the disk.
     pub(crate) fn read(&self, tip: &Tip, from: (&Cursor, &Filter)) -> Result<Page, ChangesError> {
         tip.read(from, self.ends().as_deref())
     }

@@ -73,24 +73,24 @@ pub mod wire {
 }
 
 impl Edge {
-    /// An outcome as a unary call says it.
+    /// Converts an outcome to the response of a unary call.
     fn answer<T>(&self, outcome: Result<T, Failure>) -> Result<tonic::Response<T>, Status> {
         outcome
             .map(tonic::Response::new)
             .map_err(|failure| self.refusal(failure))
     }
 
-    /// Who makes a call that the gate has admitted.
+    /// Identifies the caller of a call that the middleware has authorized.
     fn asker<T>(&self, request: &tonic::Request<T>) -> Asker {
         self.access()
             .identify(&credentials_of(request), self.driver.now())
     }
 }
 
-/// Everything served to clients on one port.
+/// Builds all services of the client port.
 ///
 /// # Errors
-/// When the descriptors for server reflection are damaged, which a build of this crate can not bring about.
+/// If the descriptors for server reflection are corrupted, which cannot happen in a build of this crate.
 pub fn client_routes<H: Health>(
     edge: &Arc<Edge>,
     health: HealthServer<H>,
@@ -114,7 +114,7 @@ pub fn client_routes<H: Health>(
     let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))
         .add_service(health);
     if reflection {
-        // Both versions: old clients know v1alpha only.
+        // Serve both versions, because older clients know only v1alpha.
         let described = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(hansa_proto::FILE_DESCRIPTOR_SET)
@@ -127,7 +127,7 @@ pub fn client_routes<H: Health>(
     Ok(routes)
 }
 
-/// Gives a request that the transport refused unread the details every refusal has.
+/// Adds the standard error details to the response for a request that the transport rejected without reading it.
 async fn explained(State(edge): State<Arc<Edge>>, response: Response) -> Response {
     let status = Status::from_header_map(response.headers());
     match status.as_ref().and_then(unreadable) {
@@ -136,7 +136,7 @@ async fn explained(State(edge): State<Arc<Edge>>, response: Response) -> Respons
     }
 }
 
-/// Everything served to the other nodes, on a port of its own. `greeting` is what this node says first.
+/// Builds the service of the peer port. `greeting` provides this node's handshake.
 pub fn peer_routes(edge: &Arc<Edge>, greeting: Arc<Greeting>) -> Routes {
     edge.set_greeting(&greeting);
     let peer = PeerServer::new(PeerService::new(Arc::clone(edge), greeting))
@@ -145,7 +145,7 @@ pub fn peer_routes(edge: &Arc<Edge>, greeting: Arc<Greeting>) -> Routes {
     Routes::new(peer)
 }
 
-/// The time a caller gives a unary call, from its `grpc-timeout` header; `None` when it gives none.
+/// The timeout of a unary call from its `grpc-timeout` header, if it has one.
 fn transport_deadline(metadata: &tonic::metadata::MetadataMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

@@ -48,7 +48,7 @@ use crate::settings::HttpSettings;
 /// The gateway and the console of a node.
 ///
 /// # Errors
-/// When the descriptors of `hansa.v1` are damaged, which a build of this crate can not bring about.
+/// If the descriptors of `hansa.v1` are corrupted, which cannot happen in a build of this crate.
 pub fn routes(edge: &Arc<Edge>) -> Result<Router, DescriptorError> {
     routes_with(edge, &HttpSettings::default())
 }

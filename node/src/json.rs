@@ -20,40 +20,40 @@ use prost_reflect::{
 };
 use serde_json::{Value, json};
 
-/// How values are written: all fields, so that a reader sees what there is.
+/// The serialization options. Default values are included, so that a reader sees all fields.
 const WRITTEN: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .skip_default_fields(false);
 
-/// What the messages of `hansa.v1` look like.
+/// The descriptors of the messages of `hansa.v1`.
 pub struct Messages {
     pool: DescriptorPool,
 }
 
 impl Messages {
-    /// All of them.
+    /// Loads the descriptors.
     ///
     /// # Errors
-    /// When the descriptors of `hansa.v1` are damaged, which a build of this crate can not bring about.
+    /// If the descriptors of `hansa.v1` are corrupted, which cannot happen in a build of this crate.
     pub fn new() -> Result<Messages, DescriptorError> {
         let pool = DescriptorPool::decode(hansa_proto::FILE_DESCRIPTOR_SET)?;
         Ok(Messages { pool })
     }
 
-    /// A message of the package, by its name there.
+    /// Looks up a message by its name within the package.
     pub(crate) fn message(&self, name: &str) -> Option<MessageDescriptor> {
         self.pool.get_message_by_name(&format!("hansa.v1.{name}"))
     }
 
-    /// A service of the package, by its name there.
+    /// Looks up a service by its name within the package.
     pub(crate) fn service(&self, name: &str) -> Option<ServiceDescriptor> {
         self.pool.get_service_by_name(&format!("hansa.v1.{name}"))
     }
 
-    /// Reads a message, named as in its package.
+    /// Converts JSON to the message with this name in the package.
     ///
     /// # Errors
-    /// Which field is wrong, and what to write.
+    /// A description of the invalid field and the expected value.
     pub fn read<M: Message + Default>(&self, name: &str, mut value: Value) -> Result<M, String> {
         let message = self.message(name).ok_or("unknown message type")?;
         translate(&mut value, &message, to_protobuf).map_err(named)?;
@@ -62,10 +62,10 @@ impl Messages {
         read.transcode_to().map_err(|error| error.to_string())
     }
 
-    /// Writes a message, named as in its package.
+    /// Converts a message to JSON. `name` is the name of its type in the package.
     ///
     /// # Errors
-    /// When the name is another message's.
+    /// If `name` is not the type of the message.
     pub fn write(&self, name: &str, message: &impl Message) -> Result<Value, String> {
         let described = self.message(name).ok_or("unknown message type")?;
         let bytes: Bytes = message.encode_to_vec().into();
@@ -78,7 +78,8 @@ impl Messages {
     }
 }
 
-/// The words for an enum's values: their names without what all of them begin with.
+/// Pairs the JSON word for each value of an enum with its protobuf name. The word is the name in lower case, without the common
+/// prefix.
 pub(crate) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
     let names: Vec<String> = of.values().map(|it| it.name().to_owned()).collect();
     let first = names.first().and_then(|it| it.strip_suffix("UNSPECIFIED"));
@@ -89,14 +90,14 @@ pub(crate) fn words(of: &EnumDescriptor) -> Vec<(String, String)> {
 
 type ValueConverter = fn(&Kind, &mut Value) -> Result<(), String>;
 
-/// Changes each value in a message that is no message itself. The error names the field and what is wrong with it.
+/// Converts each scalar value in a message, recursively. The error has the field's path and the problem.
 fn translate(
     value: &mut Value,
     message: &MessageDescriptor,
     change: ValueConverter,
 ) -> Result<(), (String, String)> {
     let Value::Object(fields) = value else {
-        // Who reads it says what is wrong.
+        // The deserializer reports this error.
         return Ok(());
     };
     for (name, value) in fields {

@@ -35,7 +35,7 @@ use crate::store::directory::{replace_file, sync_names};
 use crate::store::keyring::Keyring;
 use crate::store::{self, Engine, Options, Store, StoreError};
 
-/// A node whose old stores are looked through.
+/// Merges the late writes from the old stores of one node.
 pub(crate) struct LateRowMerger {
     pub(crate) dir: PathBuf,
     pub(crate) engine: Engine,
@@ -45,31 +45,31 @@ pub(crate) struct LateRowMerger {
     pub(crate) driver: DriverHandle,
 }
 
-/// Beside an outdated store: from which key on its rows have to be looked at.
+/// The file next to an old store that holds the key at which the merge resumes.
 const PROGRESS: &str = "progress";
 
-/// What became of the rows of one store.
+/// The numbers of merged and rejected rows of one store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct MergeOutcome {
     merged: u64,
     refused: u64,
 }
 
-/// Late rows of one store, a bounded number.
+/// A bounded batch of late rows from one store.
 #[derive(Default)]
 struct LateRowPage {
     rows: Vec<(Row, State)>,
     bytes: usize,
     looked: usize,
-    /// Records that can not be read.
+    /// The number of records that cannot be read.
     damaged: u64,
-    /// Where the next page begins.
+    /// The key at which the next page starts.
     next: Option<Bytes>,
 }
 
 impl LateRowMerger {
-    /// Merges in what there is, one old store after the other, says so in the log, and tells the replica when nothing is left. Waits
-    /// for as long as the node takes no writes; what is left when it ends is merged in after the next start.
+    /// Merges the old stores one at a time, logs the results, and notifies the replica when all are done. Waits while the node does
+    /// not accept writes. If the node stops first, the merge resumes after the restart.
     pub(crate) async fn merge_all(self) {
         while let Err(error) = self.try_to_merge_all().await {
             tracing::error!(%error, "cannot merge the late writes (writes that this region accepted while it was \
@@ -103,12 +103,12 @@ impl LateRowMerger {
         Ok(())
     }
 
-    /// Merges in the late rows of one store. How far it is stands beside it, so that hardly a row is merged in twice: in between it may
-    /// have been deleted and forgotten.
+    /// Merges the late rows of one store. The progress is saved next to the store, so that few rows are merged twice. A second
+    /// merge could bring back a row that was deleted, and whose tombstone was collected, in between.
     async fn merge(&self, aside: &Path) -> Result<MergeOutcome, StoreError> {
         let known = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
             Some(Ok(renewal)) => renewal.eviction.known,
-            // All that the region ever wrote, then.
+            // Without that record, merge everything that the region ever wrote.
             Some(Err(_)) | None => Hlc::ZERO,
         };
         let (engine, path) = (self.engine, aside.join("store"));
@@ -157,7 +157,7 @@ impl LateRowMerger {
         }
     }
 
-    /// Merges one row in, however long that takes.
+    /// Merges one row, and retries temporary errors indefinitely.
     async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
         loop {
             self.until_writable().await;
@@ -185,7 +185,7 @@ fn ended(error: tokio::task::JoinError) -> StoreError {
     StoreError::io("reading an old store")(error.into())
 }
 
-/// The rows that are `late`, from a key on.
+/// Reads a page of the rows for which `late` returns true, starting at the key `from`.
 fn late_rows(
     store: &dyn Store,
     from: &[u8],
@@ -225,7 +225,7 @@ mod tests {
 
     use super::*;
 
-    /// What a region wrote then.
+    /// A record that a region wrote at this time.
     fn touched(hlc: u64) -> Bytes {
         let origin = Origin {
             node: NodeId(0),

@@ -34,7 +34,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::{Derived, LiveNames, Names};
 use crate::store::{StoreError, View};
 
-/// Whether values and names of a keyspace's rows may be in a region.
+/// Whether the keys and values of a keyspace may be present in a region.
 pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
     let is_restricted = names
         .keyspace_names(keyspace)
@@ -42,8 +42,8 @@ pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
     !is_restricted || names.holders(keyspace).contains(&region)
 }
 
-/// The keyspace that keeps a call from being answered, where node and caller are in these regions. Encrypted values are read and
-/// written where their keys are.
+/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. Encrypted values can be
+/// read and written only in the regions of their keys.
 pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Option<KeyspaceId> {
     let (id, _) = need.rows?;
     let mut needed = names
@@ -54,45 +54,45 @@ pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Optio
     needed.find(|it| !regions.iter().all(|region| permits(names, *it, *region)))
 }
 
-/// What a node says, and signs, of the restricted keyspaces.
+/// A node's signed report on the restricted keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Statement {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: String,
-    /// Who says it.
+    /// The node that made the statement.
     pub node: String,
-    /// Its region.
+    /// The node's region.
     pub region: String,
-    /// All nodes of the cluster, so that a report can leave none out.
+    /// All nodes of the cluster, so that a report cannot omit a node unnoticed.
     pub nodes: Vec<String>,
-    /// When it was made: unix time, seconds.
+    /// The time of the statement, in Unix seconds.
     pub at: u64,
-    /// Since when the node runs, and counts.
+    /// The time at which the node started, in Unix seconds. The counters cover the time since then.
     pub since: u64,
-    /// What the asker wanted to stand here.
+    /// The value that the caller asked the node to include.
     pub challenge: String,
-    /// By name.
+    /// The restricted keyspaces by name.
     pub keyspaces: BTreeMap<String, Whereabouts>,
 }
 
 /// One restricted keyspace, as one node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Whereabouts {
-    /// Where it may be.
+    /// The regions in which the keyspace may be stored.
     pub regions: Vec<String>,
-    /// Records of it at this node though it may not be there; of many only the first are counted.
+    /// The number of the keyspace's records on this node, if the node is outside the allowed regions. Counting stops at a limit.
     pub foreign_records: u64,
-    /// What this node sent of it to the nodes of each region.
+    /// The bytes of the keyspace that this node has sent to each region.
     pub sent_bytes: BTreeMap<String, u64>,
-    /// Messages that it dropped at the border.
+    /// The number of messages that this node dropped because they would have violated the restriction.
     pub refused: u64,
 }
 
-/// Between a node and its peers. As long as all have the same file, and none lies, nothing is ever stopped here.
+/// Checks the messages between a node and its peers. It never drops a message if all nodes are honest and have the same topology.
 pub(crate) struct Border {
     names: Arc<Names>,
     here: RegionId,
-    /// Of the restricted keyspaces, by region.
+    /// The counters of each restricted keyspace, indexed by region.
     crossings: BTreeMap<KeyspaceId, Vec<Crossing>>,
 }
 
@@ -124,7 +124,7 @@ impl Border {
         }
     }
 
-    /// Where the bytes of a message are counted that may pass between here and a peer; `None` for one that may not.
+    /// Checks a message to or from a peer. Returns the counters for its bytes, or `None` if the message must be dropped.
     pub(crate) fn pass(&self, peer: NodeId, message: &Message) -> Option<Vec<&Crossing>> {
         let is_skipped = match message {
             Message::Relayed(_) => DiskRules::of_process().broken(DiskMutant::RelayedUnchecked),
@@ -147,7 +147,7 @@ impl Border {
         told.into_iter().map(crossing).collect()
     }
 
-    /// Messages that were dropped since the start.
+    /// The number of messages dropped since startup.
     pub(crate) fn refused(&self) -> u64 {
         self.crossings
             .values()
@@ -156,7 +156,7 @@ impl Border {
             .sum()
     }
 
-    /// What this node has and had to do with each restricted keyspace. Blocks.
+    /// Reports this node's records and traffic for each restricted keyspace. Blocks.
     pub(crate) fn whereabouts(
         &self,
         view: &dyn View,
@@ -179,7 +179,7 @@ impl Border {
     }
 }
 
-/// Records whose names say that they are of a keyspace: a seek for each place.
+/// Counts the records whose storage keys belong to a keyspace, with one seek for each key range.
 fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
     let rows = [Family::Data, Family::Slot, Family::Log].map(|it| (it, &b""[..]));
     let notes = [
@@ -207,7 +207,7 @@ fn records(view: &dyn View, keyspace: KeyspaceId) -> Result<u64, StoreError> {
     Ok(all)
 }
 
-/// Lost values of each keyspace. The conflict log is small, and ordered by time.
+/// Counts the overwritten values of each keyspace in the conflict log. The log is ordered by time, but is small enough to scan.
 fn in_conflict_log(view: &dyn View) -> Result<BTreeMap<KeyspaceId, u64>, StoreError> {
     let mut counts = BTreeMap::new();
     view.scan_each(

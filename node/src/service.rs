@@ -55,7 +55,7 @@ use crate::settings::{LiveNames, Names};
 use crate::traces::Traces;
 use crate::wire::request_ids::told;
 
-/// What the services of one node share.
+/// The state that all request handlers of one node share.
 pub struct Edge {
     names: LiveNames,
     pub(crate) node: NodeId,
@@ -72,7 +72,7 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// The edge of node `node`, which was opened as `opened` says.
+    /// Creates the handler state of `node`, without certificates or encryption keys. `opened` describes how its store was opened.
     pub fn new(
         names: Arc<Names>,
         node: NodeId,
@@ -94,7 +94,7 @@ impl Edge {
         )
     }
 
-    /// The same with certificates or keys.
+    /// Like [`Edge::new`], but with certificates or encryption keys.
     pub(crate) fn guarded(
         names: LiveNames,
         node: NodeId,
@@ -123,7 +123,7 @@ impl Edge {
         })
     }
 
-    /// All that the edge does by itself, until the future is dropped.
+    /// Runs all background tasks until the future is dropped.
     pub(crate) async fn keep(self: Arc<Edge>) {
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
@@ -139,7 +139,7 @@ impl Edge {
         );
     }
 
-    /// The topology as it is now. Numbers mean the same in all later ones.
+    /// The current topology. Its IDs keep their meaning in all later topologies.
     pub(crate) fn names(&self) -> Arc<Names> {
         self.names.get()
     }
@@ -149,12 +149,12 @@ impl Edge {
         &self.names
     }
 
-    /// Whether this node waits to be told a configuration that names it.
+    /// Whether this node is waiting for a configuration that includes it.
     pub(crate) fn is_joining(&self) -> bool {
         self.safeguards().is_joining
     }
 
-    /// Whether this node is of a region that serves no client.
+    /// Whether this node is in a witness region, which does not serve clients.
     fn is_witness(&self, names: &Names) -> bool {
         names.is_witness(names.region_of(self.node))
     }
@@ -189,12 +189,12 @@ impl Edge {
         self.names().region_of(self.node)
     }
 
-    /// A deadline so long from now.
+    /// The deadline that is `time` from now.
     fn after(&self, time: Duration) -> Duration {
         self.driver.monotonic() + time
     }
 
-    /// Does something that may wait for a disk, on a thread that may.
+    /// Runs work that may block on the disk in the blocking thread pool.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Edge>,
         work: impl FnOnce(&Edge) -> T + Send + 'static,
@@ -204,7 +204,7 @@ impl Edge {
         done.map_err(|error| Failure::internal(error.to_string()))
     }
 
-    /// Asks the driver, and ends at the request's deadline even when the driver does not.
+    /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.
     async fn ask(&self, request: Request) -> Result<Reply, Failure> {
         self.check_joined()?;
         let late = match request.command.is_read() {
@@ -224,23 +224,24 @@ impl Edge {
         }
     }
 
-    /// A value of this node's hybrid clock that a client may name later.
+    /// A value of this node's hybrid clock that a client may use in a later request.
     pub(crate) fn hlc(&self) -> Hlc {
         told(now(&self.driver), self.node)
     }
 
-    /// A failure as a Pipe says it, with this node's clock.
+    /// Converts a failure to the error message of a Pipe, which includes this node's clock.
     pub(crate) fn error(&self, failure: Failure) -> v1::Error {
         failure.into_error(self.hlc())
     }
 
-    /// A failure as a unary call says it, with this node's clock.
+    /// Converts a failure to the status of a unary call, which includes this node's clock.
     pub(crate) fn refusal(&self, failure: Failure) -> Status {
         failure.into_status(self.hlc())
     }
 }
 
-/// A node's hybrid clock. The published one is a little old, and zero before the first event: the wall clock is what it would read now.
+/// Reads a node's hybrid clock. The published value lags slightly and is zero before the first event, so the wall clock is used as
+/// a lower bound.
 pub(crate) fn now(driver: &DriverHandle) -> Hlc {
     let wall = Hlc::from_ms(driver.now().wall_ms);
     driver.status().hlc.max(wall)

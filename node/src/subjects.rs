@@ -25,7 +25,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 const FORMAT: u8 = 1;
 const ID_BYTES: usize = 8;
 
-/// By so many bytes an encrypted value is longer.
+/// The number of bytes that encryption adds to a value.
 pub(crate) const ADDED_BYTES: usize = 1 + ID_BYTES + TAG_BYTES;
 
 /// One subject's key.
@@ -35,7 +35,7 @@ pub(crate) struct SubjectKey {
     cipher: Cipher,
 }
 
-/// Where a value of a subject is: its keyspace by name, which a restore keeps, and its sort key.
+/// The location of a subject's value: the keyspace's name, which a restore preserves, and the sort key.
 pub(crate) type ValueLocation<'a> = (&'a str, &'a [u8]);
 
 fn covered((keyspace, sort): ValueLocation<'_>) -> Vec<u8> {
@@ -43,14 +43,14 @@ fn covered((keyspace, sort): ValueLocation<'_>) -> Vec<u8> {
 }
 
 impl SubjectKey {
-    /// What the row of a new one holds.
+    /// Generates a key, and returns the contents of its row.
     pub(crate) fn fresh() -> Bytes {
         [&rand::random::<[u8; ID_BYTES]>()[..], &fresh_secret()]
             .concat()
             .into()
     }
 
-    /// That of a row; `None` when it holds something else.
+    /// Decodes a key from the contents of its row. Returns `None` if the row does not contain a key.
     pub(crate) fn of(row: &[u8]) -> Option<SubjectKey> {
         let (id, secret) = row.split_first_chunk()?;
         Some(SubjectKey {
@@ -59,7 +59,7 @@ impl SubjectKey {
         })
     }
 
-    /// Whether a row holds this one.
+    /// Whether a row contains this key.
     pub(crate) fn is_in(&self, row: &[u8]) -> bool {
         row.starts_with(&self.id)
     }
@@ -76,7 +76,7 @@ impl SubjectKey {
         stored.get(1..=ID_BYTES) == Some(&self.id)
     }
 
-    /// `None` for what was not encrypted under this key, in this place.
+    /// Returns `None` if the value was not encrypted with this key for this location.
     pub(crate) fn decrypt(&self, place: ValueLocation<'_>, stored: &[u8]) -> Option<Bytes> {
         let encrypted = stored.strip_prefix(&[FORMAT])?.strip_prefix(&self.id)?;
         self.cipher
@@ -90,20 +90,20 @@ pub(crate) fn is_encrypted(stored: &[u8]) -> bool {
     stored.len() >= ADDED_BYTES && stored[0] == FORMAT
 }
 
-/// The keys that a node has read lately, by their rows, each with when that read began on the monotonic clock.
+/// The keys that a node has read recently, by row. Each entry has the start time of its read, on the monotonic clock.
 #[derive(Default)]
 pub(crate) struct SubjectKeyCache(RwLock<HashMap<Row, (Arc<SubjectKey>, Duration)>>);
 
 impl SubjectKeyCache {
     pub(crate) fn get(&self, row: &Row, now: Duration) -> Option<Arc<SubjectKey>> {
-        // A panic elsewhere leaves whole entries, here and below.
+        // The entries stay consistent even if another thread panicked.
         let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let (key, read_at) = keys.get(row)?;
         let holds = now < *read_at + SUBJECT_KEY_LEASE;
         (holds || DiskRules::of_process().broken(DiskMutant::LeaseIgnored)).then(|| Arc::clone(key))
     }
 
-    /// Notes what a read found that began at this time. Without room the key is read again next time.
+    /// Caches the result of a read that started at `began`. If the cache is full, the key is read again next time.
     pub(crate) fn note(&self, row: &Row, key: Option<&Arc<SubjectKey>>, began: Duration) {
         let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
         keys.remove(row);
@@ -112,7 +112,7 @@ impl SubjectKeyCache {
         }
     }
 
-    /// Drops those whose time is over.
+    /// Removes the expired keys.
     pub(crate) fn sweep(&self, now: Duration) {
         let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
         keys.retain(|_, (_, read_at)| now < *read_at + SUBJECT_KEY_LEASE);

@@ -13,7 +13,7 @@ use crate::cipher::{Cipher, fresh_secret};
 use crate::format::{Plan, StoredPage};
 use crate::provider::Provider;
 
-/// The key of a backup's pages, if they have one.
+/// The key that encrypts a backup's pages, or none for an unencrypted backup.
 #[derive(Debug, Default)]
 pub struct Key(Option<Cipher>);
 

@@ -33,7 +33,8 @@ const FORMAT_PROTECTED: u32 = 2;
 
 const MAGIC: &[u8; 8] = b"HansaRow";
 
-/// The maximum length of a page in bytes. Nodes make pages half as long. A damaged length must not cost memory.
+/// The maximum length of a page in bytes, twice the size of the pages that nodes produce. It keeps a corrupted length from causing
+/// a large allocation.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Encodes a staleness that is not known.

@@ -27,41 +27,42 @@ const SHOW_SOMETHING: &str = "authentication is required; present a certificate 
 /// The region of a caller whose configured region is unknown. No topology has a region with this number.
 const NO_REGION: RegionId = RegionId(u8::MAX);
 
-/// Why somebody is refused.
+/// The reason why a caller is rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Denial {
-    /// Nobody knows who it is; what to do.
+    /// The caller is not authenticated. Holds the advice for the error message.
     Unauthenticated(&'static str),
-    /// No grant covers it; who may not do what.
+    /// No grant covers the request. Holds the error message.
     NotGranted(String),
     /// This node does not know the rules.
     Unknown,
-    /// It could not confirm them for as long as the user's `offline` says.
+    /// This node has not confirmed the rules within the user's `offline` limit.
     Unconfirmed,
     /// The rules place the user in a region that this node's topology does not have. Holds the region's name.
     UnknownRegion(String),
-    /// Above the user's rate; how long to wait.
+    /// The user has exceeded its rate limit. Holds the time to wait.
     Limited(Duration),
 }
 
-/// The rules, with what finds a user quickly.
+/// The rules, with indexes for looking up users.
 pub(super) struct Users {
     pub(super) rules: Rules,
     pub(super) shortest_offline: Option<Duration>,
     accounts: Vec<Account>,
     by_label: HashMap<String, usize>,
-    /// By the token's SHA-256, with its end.
+    /// Maps the SHA-256 of a token to its account's index and its expiry time.
     by_token: HashMap<String, (usize, u64)>,
 }
 
-/// One user at this node.
+/// The state of one user on this node.
 struct Account {
     name: Arc<str>,
     user: User,
     offline: Option<Duration>,
-    /// All its connections share one queue.
+    /// All connections of the user share one queue.
     caller: Caller,
-    /// Up to when its requests have used up its rate, nanoseconds on the monotonic clock (the generic cell rate algorithm).
+    /// The state of the rate limiter (generic cell rate algorithm): the time up to which the user's rate is used up, in nanoseconds
+    /// on the monotonic clock.
     used_until: AtomicU64,
 }
 
@@ -101,7 +102,7 @@ impl Users {
             .is_some_and(|it| self.rules.denied.contains(it))
     }
 
-    /// The rights of who has shown this. A token counts before a certificate.
+    /// The rights that these credentials give. A token takes precedence over a certificate.
     fn rights(self: &Arc<Users>, shown: &Credentials, now: Now) -> Rights {
         let unknown = |advice| Rights::Refused(Denial::Unauthenticated(advice));
         let named = |label: &str| {
@@ -137,7 +138,7 @@ impl Users {
     }
 }
 
-/// A node counts as root: who has its key can forge its messages anyway.
+/// A node counts as root, because the holder of a node's key could forge that node's messages anyway.
 fn is_root(who: &Who) -> bool {
     matches!(who, Who::Node(_)) || matches!(who, Who::User(name) if **name == *ROOT)
 }
@@ -145,26 +146,26 @@ fn is_root(who: &Who) -> bool {
 #[derive(Clone)]
 enum Rights {
     All,
-    /// Those of the account at this place.
+    /// The rights of the account with this index.
     Of(Arc<Users>, usize),
     None,
     Refused(Denial),
 }
 
-/// Who asks, for one request.
+/// The identified caller of one request.
 #[derive(Clone)]
 pub(crate) struct Asker {
-    /// For the audit log.
+    /// The caller's name in the audit log.
     pub(crate) name: Arc<str>,
-    /// Where it counts as being.
+    /// The region in which the caller is considered to be.
     pub(crate) region: RegionId,
-    /// Whose queue its requests wait in.
+    /// Selects the queue in which the caller's requests wait.
     pub(crate) caller: Caller,
     rights: Rights,
 }
 
 impl Access {
-    /// Who has shown this, under the rules as they are now.
+    /// Identifies the caller with these credentials under the current rules.
     pub(crate) fn identify(&self, shown: &Credentials, now: Now) -> Asker {
         let names = self.names.get();
         let rights = match (&*self.known.borrow(), &shown.who) {
@@ -215,7 +216,7 @@ impl Access {
 }
 
 impl Asker {
-    /// Whether it may do this.
+    /// Checks that the caller has the permission for `need`.
     pub(crate) fn check(&self, names: &Names, need: Need<'_>) -> Result<(), Denial> {
         match &self.rights {
             Rights::All => Ok(()),
@@ -244,7 +245,7 @@ impl Asker {
         }
     }
 
-    /// The smallest overlap that it may be told: by the widest of its grants.
+    /// The smallest overlap that may be reported to the caller, according to its most permissive grant.
     pub(crate) fn least_group(&self, names: &Names, need: Need<'_>) -> u32 {
         let Rights::Of(users, at) = &self.rights else {
             return OVERLAP_LEAST;
@@ -256,12 +257,12 @@ impl Asker {
         least.min().unwrap_or(u32::MAX)
     }
 
-    /// Whether it is refused only because this node does not know the rules.
+    /// Whether the caller is rejected only because this node does not know the rules.
     pub(crate) fn is_unknown(&self) -> bool {
         matches!(self.rights, Rights::Refused(Denial::Unknown))
     }
 
-    /// Counts a request against its rate, at this time of the monotonic clock.
+    /// Counts a request against the caller's rate limit. `now` is on the monotonic clock.
     pub(crate) fn spend(&self, now: Duration) -> Result<(), Denial> {
         let Rights::Of(users, at) = &self.rights else {
             return Ok(());

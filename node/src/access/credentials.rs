@@ -14,42 +14,42 @@ use crate::cipher::{fingerprint, sha256};
 use crate::driver::Caller;
 use crate::settings::Names;
 
-/// Who the other end of a connection has proved to be.
+/// The authenticated identity of the other end of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Who {
-    /// It has shown nothing, and nobody has to here.
+    /// The caller presented no certificate, and this node does not require one.
     Anybody,
-    /// It has shown nothing that this cluster believes.
+    /// The caller presented no certificate that identifies a user or node of this cluster.
     Nobody,
     /// A user of the cluster, by the label in its certificate (`hansa_certs::names::label`).
     User(Arc<str>),
-    /// A node of it.
+    /// A node of the cluster.
     Node(NodeId),
 }
 
-/// All that somebody has shown. What it is worth the rules say, at each request.
+/// The credentials that a caller has presented. They are checked against the rules for each request.
 #[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     pub(crate) who: Who,
-    /// The connection, so that one who asks much is told apart.
+    /// Identifies the connection, so that a busy client can be told apart from the others.
     pub(super) connection: Caller,
-    /// The SHA-256 of its certificate's public key.
+    /// The SHA-256 of the certificate's public key.
     pub(super) fingerprint: Option<Arc<str>>,
-    /// The names in its certificate.
+    /// The names in the certificate.
     certified: Option<Arc<[String]>>,
-    /// Whether others may have read along: it is plain text from another machine.
+    /// Whether the connection is plaintext from another machine, so that others may have read it.
     pub(super) is_overheard: bool,
-    /// The SHA-256 of its token.
+    /// The SHA-256 of the token.
     pub(super) token: Option<Arc<str>>,
 }
 
-/// What came with a call over gRPC.
+/// The credentials of a gRPC call.
 pub(crate) fn credentials_of<T>(request: &tonic::Request<T>) -> Credentials {
     Credentials::of(request.extensions(), request.metadata().as_ref())
 }
 
 impl Credentials {
-    /// Of a connection with TLS.
+    /// The credentials of a TLS connection.
     pub(crate) fn secured(who: Who, certificate: Option<&[u8]>) -> Credentials {
         Credentials {
             who,
@@ -61,7 +61,7 @@ impl Credentials {
         }
     }
 
-    /// Whether its certificate is that of a node of this name, which the topology need not have.
+    /// Whether the certificate belongs to a node with this name. The node need not be in the topology.
     pub(crate) fn proves_node(&self, name: &str, cluster: &str) -> bool {
         let wanted = dns_name(Kind::Node, name, cluster);
         self.certified
@@ -83,7 +83,7 @@ impl Credentials {
         self
     }
 
-    /// Of one in plain text.
+    /// The credentials of a plaintext connection.
     pub(crate) fn plain(who: Who, from: IpAddr) -> Credentials {
         Credentials {
             is_overheard: !from.to_canonical().is_loopback(),
@@ -91,7 +91,8 @@ impl Credentials {
         }
     }
 
-    /// Of a request, over gRPC or HTTP. One that came by no listener of a node is the embedding program's own.
+    /// The credentials of a gRPC or HTTP request. A request that did not arrive through a node's listener comes from the embedding
+    /// program.
     pub(crate) fn of(extensions: &Extensions, headers: &HeaderMap) -> Credentials {
         let over_http = || extensions.get().map(|ConnectInfo(it)| it);
         let own = || Credentials {

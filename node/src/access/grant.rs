@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
-/// What somebody may do.
+/// A permission.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
@@ -19,31 +19,32 @@ pub enum Verb {
     Get,
     /// List rows, members and fields.
     Scan,
-    /// Count what two sets share. Comes with `scan`.
+    /// Count the elements that two sets share. Implied by `scan`.
     Overlap,
     /// Write registers.
     Put,
     /// Change counters, sets and flags.
     Update,
-    /// Delete.
+    /// Delete rows.
     Delete,
     /// `get` and `scan`.
     Read,
     /// `put`, `update` and `delete`.
     Write,
-    /// See how nodes are, and the topology. Comes with each of the last five, whose commands look for the nodes first.
+    /// Read the status of nodes and the topology. Implied by `operate`, `backup`, `erase`, `audit` and `access`, whose commands
+    /// first discover the nodes.
     Status,
     /// Read metrics.
     Metrics,
-    /// Drain, evict, repair, rotate keys, choose default levels.
+    /// Drain nodes, evict regions, start repairs, rotate keys and set default levels.
     Operate,
-    /// Read whole shards, and merge them in.
+    /// Read whole shards, and merge pages into them.
     Backup,
     /// Erase data subjects.
     Erase,
-    /// Read audit logs and statements of residency.
+    /// Read audit logs and residency statements.
     Audit,
-    /// Read and change the access rules: with that, everything.
+    /// Read and change the access rules. A user with this permission can grant itself any other.
     Access,
 }
 
@@ -63,7 +64,7 @@ impl Verb {
             )
     }
 
-    /// Whether it is about the whole cluster, and no keyspace.
+    /// Whether the permission applies to the whole cluster and not to a keyspace.
     pub fn is_global(self) -> bool {
         matches!(
             self,
@@ -86,15 +87,16 @@ impl FromStr for Verb {
     }
 }
 
-/// A level, as far as grants tell them apart: `bounded` is `eventual`, and ranked wishes need each of their levels.
+/// The consistency levels that grants distinguish. `bounded` counts as `eventual`, and a read with ranked preferences needs the
+/// level of each preference.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GrantLevel {
-    /// The local region alone.
+    /// Requests that involve only the local region.
     Eventual,
-    /// With all that a session has seen.
+    /// Requests that see everything that their session has seen.
     Session,
-    /// A majority of regions.
+    /// Requests that involve a majority of regions.
     Strong,
 }
 
@@ -112,11 +114,12 @@ impl FromStr for GrantLevel {
     }
 }
 
-/// Something that a role allows. What is left out does not narrow it; an empty list allows nothing.
+/// A set of permissions in a role, with optional limits. An absent field does not limit the grant, but an empty list allows
+/// nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// The verbs.
+    /// The permissions.
     pub may: Vec<Verb>,
     /// Only in this keyspace and its parts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,28 +133,28 @@ pub struct Grant {
     /// Only for callers in these regions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Vec<String>>,
-    /// Only in keyspaces that no other region holds than these.
+    /// Only in keyspaces that are stored in no regions other than these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
-    /// The smallest overlap that is told, in place of [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
+    /// The smallest overlap that is reported. Overrides [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
 }
 
-/// One thing that a call does.
+/// One permission that a call requires.
 #[derive(Clone, Copy, Debug)]
 pub struct Need<'a> {
-    /// What.
+    /// The required permission.
     pub verb: Verb,
-    /// The keyspace or part in which the rows live, and their partition key or what all of theirs begin with. `None` asks whether
-    /// the verb is granted anywhere.
+    /// The keyspace or part that stores the rows, and their partition key or key prefix. With `None`, a grant of the permission for
+    /// any rows is enough.
     pub rows: Option<(KeyspaceId, &'a [u8])>,
-    /// `None` for what has none.
+    /// The consistency level, or `None` if the call has no level.
     pub level: Option<GrantLevel>,
 }
 
 impl<'a> Need<'a> {
-    /// A verb by itself.
+    /// A permission without specific rows or a level.
     pub fn to(verb: Verb) -> Need<'a> {
         Need {
             verb,
@@ -160,7 +163,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Whether it is about values as clients see them, and not as they are stored.
+    /// Whether the call accesses values as clients see them, as opposed to their stored form.
     pub(crate) fn is_of_values(self) -> bool {
         !matches!(self.verb, Verb::Backup | Verb::Erase)
     }
@@ -170,7 +173,7 @@ impl<'a> Need<'a> {
         self.is_of_values() && self.rows.is_some_and(|(id, _)| names.holds_keys(id))
     }
 
-    /// The same of these rows.
+    /// The same permission for these rows.
     #[must_use]
     pub fn of(self, keyspace: KeyspaceId, key: &'a [u8]) -> Need<'a> {
         Need {
@@ -181,7 +184,7 @@ impl<'a> Need<'a> {
 }
 
 impl Grant {
-    /// Whether it allows this to a caller in that region.
+    /// Whether this grant allows `need` for a caller in the region `from`.
     pub fn covers(&self, names: &Names, from: RegionId, need: Need<'_>) -> bool {
         let levels = self.levels.as_ref().zip(need.level);
         self.may.iter().any(|verb| verb.includes(need.verb))

@@ -20,63 +20,63 @@ use crate::limits::{
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::{Names, Problem, SettingsError, is_name, lines, ttl_from};
 
-/// The user who may always do everything.
+/// The user that always has all permissions.
 pub const ROOT: &str = "root";
-/// The user who shows nothing.
+/// The user for callers without credentials.
 pub const ANONYMOUS: &str = "anonymous";
 
 /// The format that is written, and the only one that is read.
 const FORMAT: u32 = 1;
 
-/// Who may do what.
+/// The access rules: users, roles and grants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rules {
     pub(super) format: u32,
-    /// Rises with every change; 0 before the first, when there are no rules.
+    /// Increases with every change. Version 0 means that no rules have been set.
     pub version: u64,
-    /// Certificates that count for nothing, by their SHA-256.
+    /// The SHA-256 fingerprints of the certificates that are rejected.
     pub denied: BTreeSet<String>,
     /// The grants of each role.
     pub roles: BTreeMap<String, Vec<Grant>>,
-    /// By name.
+    /// The users by name.
     pub users: BTreeMap<String, User>,
 }
 
-/// Somebody who shows a certificate of this name, or one of the tokens.
+/// A user, who authenticates with a certificate for its name or with one of its tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct User {
-    /// Whose grants it has.
+    /// The roles whose grants the user has.
     pub roles: BTreeSet<String>,
-    /// Where it calls from; else the region of the node that it asks.
+    /// The region from which the user calls. Defaults to the region of the node that receives the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Requests for data a second, at each node.
+    /// The maximum number of data requests per second, on each node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
-    /// A node that could not confirm the rules for so long refuses it: `24h`.
+    /// A duration such as `24h`. A node that could not confirm the rules for this long rejects the user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offline: Option<String>,
-    /// Never in `access.toml`.
+    /// The user's tokens. They cannot be set in `access.toml`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<Token>,
 }
 
-/// What is kept of a token. A machine drew its 32 bytes, so a fast hash is enough.
+/// The stored form of a token. The token has 32 random bytes, so a fast hash is enough.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Token {
-    /// What people name it by.
+    /// A short ID by which operators refer to the token.
     pub id: String,
-    /// Of its text.
+    /// The SHA-256 of the token's text.
     pub sha256: String,
-    /// When it ends: unix time, seconds.
+    /// The expiry time in Unix seconds.
     pub until: u64,
 }
 
 impl Token {
-    /// A new one for a user, and its text.
+    /// Generates a token for a user. Returns its stored form and its text.
     pub fn fresh(user: &str, until: u64) -> (Token, String) {
         let text = format!(
             "hansa_{user}_{}",
@@ -139,12 +139,12 @@ impl Rules {
         Ok(next)
     }
 
-    /// Reads what [`Rules::to_json`] wrote.
+    /// Parses the output of [`Rules::to_json`].
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the JSON is invalid or has another format version.
     pub fn from_json(bytes: &[u8]) -> Result<Rules, String> {
-        /// Without them `{}` would say that there are no rules.
+        /// These fields are required. Otherwise `{}` would mean that there are no rules.
         #[derive(Deserialize)]
         struct Head {
             format: u32,
@@ -161,13 +161,13 @@ impl Rules {
         }
     }
 
-    /// As they are stored and sent.
+    /// Encodes the rules in the form in which they are stored and sent.
     pub fn to_json(&self) -> String {
-        // Texts and numbers always have a form in JSON.
+        // Strings and numbers can always be serialized.
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// The role by which a user in this region may do something, if it has one.
+    /// Returns a role that allows `need` for the user in the region `from`, if there is one.
     pub fn granting<'a>(
         &self,
         user: &'a User,
@@ -181,7 +181,7 @@ impl Rules {
             .find(|role| grants(role).any(|it| it.covers(names, from, need)))
     }
 
-    /// Whether somebody without a certificate can change them at this unix time, in seconds.
+    /// Whether a caller without a certificate can change the rules at the Unix time `now`, in seconds.
     pub(crate) fn need_no_root(&self, names: &Names, here: RegionId, now: u64) -> bool {
         self.users.iter().any(|(name, user)| {
             let is_granted = |from| {
@@ -235,7 +235,7 @@ impl Rules {
         problems
     }
 
-    /// Everything that is wrong with them in this cluster.
+    /// All problems of the rules in this cluster.
     pub(super) fn problems(&self, names: &Names) -> Vec<Problem> {
         let mut found = RuleProblems {
             names,
@@ -312,7 +312,7 @@ fn is_sha256(text: &str) -> bool {
             .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The problems so far.
+/// Collects the problems that validation finds.
 struct RuleProblems<'a> {
     names: &'a Names,
     problems: Vec<Problem>,

@@ -1,4 +1,4 @@
-//! The rules by themselves, with time in the test's hand.
+//! Unit tests of the access rules, with a simulated clock.
 
 use axum::http::{Extensions, HeaderMap};
 use hansa_consistency::clock::Now;
@@ -29,7 +29,7 @@ fn open(dir: &TempDir) -> Access {
     )
 }
 
-/// Rules with one grant for the user `a_b`, whose name is no label of DNS.
+/// Rules with one grant for the user `a_b`, whose name is not a valid DNS label.
 fn rules(grant: &str, user: &str) -> Rules {
     read(&format!(
         "roles.r = [{{ {grant} }}]\n[users.a_b]\nroles = [\"r\"]\n{user}"

@@ -11,13 +11,13 @@ use crate::limits::{AUDIT_FILES_MAX, PAGE_BYTES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::directory::{make_durable, sync_names};
 
-/// A log that is written.
+/// The writer of a log's files.
 pub(super) struct Files {
     folder: PathBuf,
     node: String,
-    /// A file is closed above so many bytes.
+    /// A new file is started when the newest file exceeds this size.
     file_bytes: u64,
-    /// `None` until the files were looked at, and after a failure: nobody knows then what came of the last lines.
+    /// `None` until the files have been read, and after a failure, which leaves the state of the last lines unknown.
     head: Option<Head>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn numbers(folder: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// A page's worth of a file, from a place on.
+/// Reads at most one page of a file, starting at `offset`.
 fn read_at(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     file.seek(SeekFrom::Start(offset))?;
@@ -47,12 +47,13 @@ fn read_at(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// How many bytes the whole lines take.
+/// The length in bytes of the complete lines.
 fn whole(bytes: &[u8]) -> Option<usize> {
     bytes.iter().rposition(|it| *it == b'\n').map(|at| at + 1)
 }
 
-/// Lines from a file and a place in it on, and where the next ones begin; none at the end.
+/// Reads lines, starting at a file number and an offset. Also returns the start of the next lines. The result is empty at the end
+/// of the log.
 pub(super) fn page(
     folder: &Path,
     (first, offset): (u64, u64),
@@ -79,7 +80,7 @@ impl Files {
         }
     }
 
-    /// Adds lines, durably, and says where the log ends then.
+    /// Appends lines durably, and returns the new head of the log.
     pub(super) fn append(&mut self, mut events: Vec<Event>) -> io::Result<Head> {
         make_durable(&self.folder)?;
         let mut numbers = numbers(&self.folder)?;
@@ -114,7 +115,8 @@ impl Files {
         let skips = DiskRules::of_process().broken(DiskMutant::AuditNotSynced);
         let written = file.write_all(text.as_bytes());
         if let Err(error) = written.and_then(|()| if skips { Ok(()) } else { file.sync_data() }) {
-            // Else what is counted would stand twice. If this fails, too, `recover` goes on behind what is whole.
+            // Remove the lines, or the counts would be logged twice. If this also fails, `recover` continues after the last
+            // complete line.
             let _ = file.set_len(length);
             return Err(error);
         }
@@ -126,7 +128,7 @@ impl Files {
         Ok(self.head.insert(head).clone())
     }
 
-    /// Finds the last line that holds, and cuts off one that a crash left half written. Others that do not hold stay, as evidence.
+    /// Finds the last valid line, and truncates a partial line that a crash left. Other invalid lines are kept as evidence.
     fn recover(&self, numbers: &[u64]) -> io::Result<Head> {
         for number in numbers.iter().rev() {
             let path = path_of(&self.folder, *number);

@@ -9,18 +9,18 @@ use crate::cipher::sha256;
 
 const HASH: &str = ",\"hash\":\"";
 
-/// What a line says of the oldest files being deleted; `about` is the number of the first line that is kept.
+/// The action of the line that records the deletion of old files. Its `about` is the number of the first line that is kept.
 pub(super) const DROPPED: &str = "drop_files";
 
-/// Where a log ends.
+/// The end of a log.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// The number of its last line; 0 before the first.
+    /// The number of the last line, or 0 if the log is empty.
     pub(crate) n: u64,
     pub(crate) hash: String,
 }
 
-/// What happened.
+/// The contents of one log entry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,13 +36,13 @@ pub(crate) struct Event {
     pub(crate) outcome: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) count: Option<u64>,
-    /// Where the log of the node ended that `about` names.
+    /// The head of the log of the node that `about` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) head: Option<Head>,
 }
 
 impl Event {
-    /// Something that the node did by itself.
+    /// An event that the node caused, and not a caller.
     pub(crate) fn new(did: &str, about: Option<String>) -> Event {
         Event {
             did: did.to_owned(),
@@ -51,7 +51,7 @@ impl Event {
         }
     }
 
-    /// That another node's log ended there.
+    /// An event that records the head of another node's log.
     pub(crate) fn witness(node: &str, head: Head) -> Event {
         Event {
             head: Some(head),
@@ -68,12 +68,12 @@ pub(super) struct Line {
     pub(super) node: String,
     #[serde(flatten)]
     pub(super) event: Event,
-    /// The hash of the line before; empty in the first.
+    /// The hash of the previous line. Empty in the first line.
     pub(super) before: String,
 }
 
 impl Head {
-    /// The text of the next line, at which the log ends then.
+    /// Returns the text of the next line, and advances the head to that line.
     pub(super) fn next(&mut self, node: &str, event: Event) -> String {
         self.n += 1;
         let at = timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
@@ -84,7 +84,7 @@ impl Head {
             event,
             before: self.hash.clone(),
         };
-        // Texts and numbers always have a form in JSON.
+        // Strings and numbers can always be serialized.
         let mut text = serde_json::to_string(&line).unwrap_or_default();
         text.pop();
         self.hash = sha256(text.as_bytes());
@@ -92,7 +92,7 @@ impl Head {
     }
 }
 
-/// What a line says, and where the log ends with it; `None` when it is not as it was written.
+/// Parses a line, and returns it with the head that it produces. Returns `None` if the line was modified or is corrupt.
 pub(super) fn parse(bytes: &[u8]) -> Option<(Line, Head)> {
     let (text, end) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(HASH)?;
     let hash = sha256(text.as_bytes());
@@ -102,7 +102,7 @@ pub(super) fn parse(bytes: &[u8]) -> Option<(Line, Head)> {
     Some((line, head))
 }
 
-/// A unix time in seconds as RFC 3339 writes it, in UTC.
+/// Formats a Unix time in seconds as an RFC 3339 timestamp in UTC.
 pub fn timestamp(seconds: u64) -> String {
     let time = i64::try_from(seconds)
         .ok()

@@ -1,4 +1,4 @@
-//! Logs on real files: crashes, old files, and changes.
+//! Tests of audit logs on real files: crashes, rotation and tampering.
 
 use std::fs;
 
@@ -37,7 +37,7 @@ fn every_changed_byte_and_every_missing_line_but_the_last_is_found() {
         fs::write(&path, log.replace(line, "")).unwrap();
         assert!(findings(&[folder]).contains("missing"), "{line}");
     }
-    // A crash in the middle of a line is none of that.
+    // A crash in the middle of a line is not reported as tampering.
     fs::write(&path, &log[..log.len() - 9]).unwrap();
     assert_eq!(append(folder, AUDIT_FILE_BYTES, "start").n, 5);
     assert_eq!(findings(&[folder]), "");
@@ -117,7 +117,7 @@ fn counts_are_bounded_and_outlive_a_disk_that_fails() {
 #[test]
 fn a_line_that_is_not_synced_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
-    // It takes every write, and no sync: fsync(2) fails with EINVAL on a special file.
+    // `/dev/null` accepts every write but no sync: fsync(2) fails with EINVAL on a special file.
     std::os::unix::fs::symlink("/dev/null", path_of(dir.path(), 1)).unwrap();
     holds_unless(DiskMutant::AuditNotSynced, || {
         let mut files = Files::new(dir.path().to_owned(), "a", AUDIT_FILE_BYTES);

@@ -15,39 +15,39 @@ use super::files::{numbers, path_of};
 use super::line::{DROPPED, Head, Line, parse};
 use crate::limits::PAGE_BYTES_MAX;
 
-/// Findings that are told, at most: behind the first ones all may be wrong.
+/// The maximum number of reported findings. After the first problem, every later line may be wrong too.
 const FINDINGS_MAX: usize = 100;
 
-/// What came of it.
+/// The result of a verification.
 #[derive(Debug, Default, Serialize)]
 pub struct Verdict {
-    /// One for each log.
+    /// One summary for each log.
     pub logs: Vec<Summary>,
-    /// What is wrong, and where; none when all is as it was written.
+    /// The problems and their locations. Empty if all logs are intact.
     pub findings: Vec<String>,
 }
 
-/// One log.
+/// The summary of one log.
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
-    /// Whose it is.
+    /// The node that wrote the log.
     pub node: String,
-    /// The number of its first line.
+    /// The number of the first line.
     pub first: u64,
-    /// That of its last one.
+    /// The number of the last line.
     pub last: u64,
-    /// Up to which line another one of the logs vouches for it; 0 when none does.
+    /// The last line that another log confirms, or 0 if there is none.
     pub witnessed: u64,
 }
 
-/// What the logs say of each other: by node and line, its hashes and who says so.
+/// The hashes that the logs record of each other: by node and line number, each hash with the node that recorded it.
 type Witnessed = BTreeMap<String, BTreeMap<u64, BTreeSet<(String, String)>>>;
 
-/// Checks the logs in these data directories, or in copies of their folders `audit`. The nodes in `replaced` are known to have begun
-/// on an empty disk: what was witnessed before their first line is of another log.
+/// Verifies the logs in these data directories, or in copies of their `audit` folders. The nodes in `replaced` are known to have
+/// started with an empty disk, so hashes that were recorded before their first line belong to an earlier log.
 ///
 /// # Errors
-/// When one can not be read.
+/// If a log cannot be read.
 pub fn verify(dirs: &[PathBuf], replaced: &[String]) -> io::Result<Verdict> {
     let folder = |dir: &PathBuf| {
         Some(dir.join(FOLDER))
@@ -100,7 +100,7 @@ fn witnessed(folders: &[PathBuf], replaced: &[String]) -> io::Result<Witnessed> 
     Ok(witnessed)
 }
 
-/// Takes the numbers of a file and of a line in it, and what that says if it holds.
+/// Receives a file's number, a line's position in that file, and the parsed line if it is valid.
 type LineVisitor<'a> = dyn FnMut((u64, u64), Option<(Line, Head)>) + 'a;
 
 fn read(folder: &Path, each: &mut LineVisitor<'_>) -> io::Result<()> {

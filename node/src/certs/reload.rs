@@ -10,7 +10,7 @@ use crate::limits::CERTS_LOOKED_AT;
 use crate::metrics::Metrics;
 
 impl Certs {
-    /// Takes new files as they come, for as long as the node runs. Files that do not fit are not taken.
+    /// Reloads the files whenever they change, for as long as the node runs. Invalid files are not loaded.
     pub(crate) async fn keep(self: Arc<Certs>, metrics: Arc<Metrics>) {
         let mut said = String::new();
         loop {
@@ -26,7 +26,7 @@ impl Certs {
                     *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
                     said.clear();
                 }
-                // Half of them may be copied: said once, and tried again.
+                // Only some of the files may have been copied so far. Log the error once, and retry.
                 Err(error) if said != error.to_string() => {
                     tracing::warn!(%error, "cannot load the changed certificate files; the node keeps using the previous \
                         certificates");

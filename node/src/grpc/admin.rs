@@ -198,28 +198,28 @@ impl Admin for NodeAdmin {
     }
 }
 
-/// A change of links, checked as far as the wire goes.
+/// A request to cut or heal links. Its region names have not been checked yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkChange {
-    /// The region whose links are meant.
+    /// The region whose links are changed.
     pub region: String,
-    /// Only those with this region; `None` = with all others.
+    /// Limits the change to the links with this region. `None` selects the links with all other regions.
     pub peer_region: Option<String>,
-    /// Whether what the region receives is meant.
+    /// Whether the change applies to the traffic that the region receives.
     pub inbound: bool,
-    /// Whether what the region sends is meant.
+    /// Whether the change applies to the traffic that the region sends.
     pub outbound: bool,
-    /// Whether they are cut, or healed.
+    /// `true` cuts the links, and `false` heals them.
     pub cut: bool,
 }
 
-/// Somebody who controls links: `hansa demo`.
+/// A controller of links, implemented by `hansa demo`.
 #[tonic::async_trait]
 pub trait Links: Send + Sync + 'static {
-    /// Makes the change and returns how many links were changed, each direction for itself.
+    /// Applies the change, and returns the number of changed links. Each direction counts separately.
     ///
     /// # Errors
-    /// What is wrong with it and what to do: an unknown region. Nothing was changed.
+    /// A message with the problem and its fix, for example for an unknown region. Nothing was changed.
     async fn set(&self, change: LinkChange) -> Result<u32, String>;
 }
 
@@ -228,10 +228,10 @@ struct LinkAdmin {
     links: Arc<dyn Links>,
 }
 
-/// Serves [`Links`] over gRPC, with reflection, until `shutdown` is done.
+/// Serves [`Links`] over gRPC, with reflection, until `shutdown` completes.
 ///
 /// # Errors
-/// The transport's, and damaged descriptors.
+/// If the transport fails, or the descriptors are corrupted.
 pub async fn serve_links(
     listener: TcpListener,
     links: Arc<dyn Links>,
@@ -273,7 +273,7 @@ fn link_change(request: v1::SetLinkRequest) -> Result<LinkChange, Failure> {
     })
 }
 
-/// A refusal of a demo's links, which have no hybrid clock.
+/// Converts a failure of a demo's link service, which has no hybrid clock.
 fn without_clock(failure: Failure) -> Status {
     failure.into_status(Hlc::ZERO)
 }

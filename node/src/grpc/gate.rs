@@ -10,7 +10,7 @@ use crate::access::Credentials;
 use crate::service::Edge;
 use crate::service::request::gate::{CALLS, JOIN};
 
-/// Stands before the services of `hansa.v1` on the port for clients.
+/// Runs before the services of `hansa.v1` on the client port.
 pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if !path.starts_with("/hansa.v1.Kv/") && path != JOIN {

@@ -32,7 +32,7 @@ pub struct Reporter {
     reporter: HealthReporter,
 }
 
-/// A health service that says NOT_SERVING until it is kept, and who keeps it.
+/// Returns a health service and its reporter. The service reports NOT_SERVING until the reporter runs.
 pub async fn service() -> (Reporter, HealthServer<impl Health>) {
     let (reporter, server) = tonic_health::server::health_reporter();
     let reporter = Reporter { reporter };
@@ -41,7 +41,7 @@ pub async fn service() -> (Reporter, HealthServer<impl Health>) {
 }
 
 impl Reporter {
-    /// Takes over the driver's word every [`HEALTH_INTERVAL`], until the future is dropped.
+    /// Updates the service from the driver's status every [`HEALTH_INTERVAL`], until the future is dropped.
     pub async fn keep(&self, edge: Arc<Edge>) {
         let mut ticks = tokio::time::interval(HEALTH_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -58,7 +58,7 @@ impl Reporter {
             }
             answered = answers;
             let now = edge.levels();
-            // Watchers are told of changes only.
+            // Notify watchers only of changes.
             if said.as_ref() != Some(&now) {
                 self.report(now.as_deref().ok()).await;
                 if let Err(down @ NotServing::Silent) = now {
@@ -69,7 +69,7 @@ impl Reporter {
         }
     }
 
-    /// Says NOT_SERVING for everything: the node is about to stop.
+    /// Reports NOT_SERVING for all services, because the node is about to stop.
     pub async fn stop(&self) {
         self.report(None).await;
     }

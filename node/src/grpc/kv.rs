@@ -29,7 +29,7 @@ impl KvService {
     }
 }
 
-/// One unary method: what a Pipe would carry, served as it is there.
+/// Implements a unary method by serving its request as the body of a Pipe request.
 macro_rules! unary {
     ($service:ident, $request:ident, $call:ident) => {{
         let shown = credentials_of(&$request);

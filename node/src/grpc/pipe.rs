@@ -51,10 +51,10 @@ fn waits(request: &v1::PipeRequest) -> bool {
     matches!(request.body, Some(Ask::Changes(_) | Ask::Pull(_)))
 }
 
-/// The replies of one Pipe whose requests come in by `S`.
+/// The reply stream of one Pipe, whose requests arrive on `S`.
 pub(super) struct Replies<S> {
     edge: Arc<Edge>,
-    /// Held against the rules at each request, so that a revocation ends no Pipe but counts on it.
+    /// Checked against the rules for each request, so that a revocation applies to an open Pipe without ending it.
     shown: Arc<Credentials>,
     requests: S,
     /// The client has closed its side.
@@ -66,19 +66,19 @@ pub(super) struct Replies<S> {
     waiting: usize,
     /// A request that arrived while the Pipe was full. Nothing more is read until it has begun.
     held: Option<v1::PipeRequest>,
-    /// Requests that were read since other tasks had their turn.
+    /// The number of requests read since this task last yielded.
     begun: usize,
-    /// Of its own: a client that reads no replies holds up its own batches only.
+    /// Each Pipe has its own capacity, so that a client that does not read its replies blocks only its own batches.
     batch_capacity: Arc<BatchCapacity>,
-    /// Why the stream can not go on: said when everything open is answered.
+    /// The final status, which is sent after all open requests are answered.
     last: Option<Status>,
-    /// Done when the hello says too little. Not asked again then, since the stream has ended.
+    /// Completes when the routing in the hello is out of date. It is not polled afterwards, because the stream has ended.
     hello_outdated: BoxFuture<'static, ()>,
     /// Completes when the node shuts down.
     shutdown: CloseSignal,
 }
 
-/// Returns when more keys stay out of this node's region than do now.
+/// Completes when more keyspaces or parts are excluded from this node's region than at the time of the call.
 fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
     let (mut newest, node) = (edge.live_names().subscribe(), edge.node);
     let elsewhere = move |names: &Names| {
@@ -176,7 +176,7 @@ impl<S> Replies<S> {
         }
     }
 
-    /// Begins to serve a request.
+    /// Starts to serve a request.
     fn begin(&mut self, request: v1::PipeRequest) -> Result<(), Failure> {
         let id = request.id;
         if id == 0 {
@@ -272,14 +272,14 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(Some(Ok(request))) => {
                     this.begun += 1;
                     if let Err(failure) = this.begin(request) {
-                        // What is open is dropped: its numbers can not be trusted.
+                        // Drop the open requests, because their IDs cannot be trusted.
                         this.ended = true;
                         this.open.clear();
                         return Poll::Ready(Some(Err(this.edge.refusal(failure))));
                     }
                 }
                 Poll::Ready(Some(Err(status))) => {
-                    // Nothing behind it can be read, but what came before it did nothing wrong.
+                    // No further request can be read, but the earlier requests are still answered.
                     this.ended = true;
                     let failure = unreadable(&status);
                     this.last = Some(failure.map_or(status, |failure| this.edge.refusal(failure)));
@@ -297,7 +297,7 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(None) | Poll::Pending => break,
             }
         }
-        // The requests' stream wakes us only if it was read to its end.
+        // The request stream wakes this task only if it was polled until it returned `Pending`.
         if std::mem::take(&mut this.begun) == PIPE_TURN_MAX {
             context.waker().wake_by_ref();
         }

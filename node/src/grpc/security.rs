@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::transport_deadline;
 use crate::service::Edge;
 
-/// Behind the gate.
+/// The service `hansa.v1.Security` of a node. The middleware in `gate.rs` authorizes its calls.
 pub(super) struct NodeSecurity {
     pub(super) edge: Arc<Edge>,
 }

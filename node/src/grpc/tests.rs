@@ -82,7 +82,7 @@ impl Outbound for Nobody {
     fn send(&self, _: NodeId, _: Envelope) {}
 }
 
-/// A running node. Dropped, it ends.
+/// A running node, which stops when it is dropped.
 pub(crate) struct Running {
     pub(crate) edge: Arc<Edge>,
     clients: SocketAddr,
@@ -127,7 +127,7 @@ pub(crate) async fn run(topology: &str) -> Running {
     run_traced(topology, |_| Traces::default()).await
 }
 
-/// The same, with traces.
+/// Like `run`, but with traces.
 async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Running {
     let topology = TopologySettings::from_text(Path::new("t"), topology).unwrap();
     let names = Arc::new(Names::new(&topology).unwrap());
@@ -257,7 +257,7 @@ fn swap(key: &[u8], expect: Expect, value: Option<&[u8]>) -> v1::CompareAndSetRe
     }
 }
 
-/// A refusal's code, reason and `applied`, as the details tell them.
+/// The code, reason and `applied` of an error, from its details.
 fn told(status: &Status) -> (Code, String, String) {
     let info = status.get_details_error_info().unwrap();
     assert_eq!(info.domain, "hansa");
@@ -370,7 +370,7 @@ async fn different_items_are_counted_at_every_level() {
         let mut read = get("visitors", b"home");
         read.options = at(level);
         let found = kv.get(read).await.unwrap().into_inner().content;
-        // So few are told apart as a rule: these are.
+        // The estimate is usually exact for so few items, and it is for these.
         assert_eq!(found, Some(Content::Total(expected)));
     }
     for request in [
@@ -420,7 +420,7 @@ async fn a_value_with_a_time_to_live_says_when_it_ends_and_is_gone_then() {
     assert_eq!(reply.expires_at_ms, 0);
     assert!(reply.etag.len() > found.etag.len());
 
-    // Then the key is free.
+    // After the expiry, the key counts as absent.
     let free = v1::CompareAndSetRequest {
         ttl_ms: 60_000,
         ..swap(b"k", Expect::ExpectAbsent(true), Some(b"new"))

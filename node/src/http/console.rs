@@ -32,12 +32,12 @@ const FILES: [(&str, &str, &str); 11] = [
 ];
 const SCRIPT: &str = "text/javascript";
 
-/// Nothing but what this server serves: no inline script, so that no key or value that is shown can be one.
+/// Allows only resources from this server. Inline scripts are forbidden, so that a displayed key or value cannot run as a script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 pub(super) fn routes() -> Router {
-    // Relative, so that it holds behind a proxy that serves a node under a path of its own.
+    // The redirects are relative, so that they work behind a proxy that serves the node under a path prefix.
     let mut routes = Router::new()
         .route("/", get(|| async { Redirect::temporary("ui") }))
         .route("/ui/", get(|| async { Redirect::temporary("../ui") }));
@@ -45,7 +45,7 @@ pub(super) fn routes() -> Router {
         let headers: [(HeaderName, &str); 3] = [
             (CONTENT_TYPE, form),
             (CONTENT_SECURITY_POLICY, POLICY),
-            // A newer node shows a newer page.
+            // Revalidate, so that the page changes when the node is upgraded.
             (CACHE_CONTROL, "no-cache"),
         ];
         routes = routes.route(path, get(move || async move { (headers, text) }));

@@ -25,16 +25,16 @@ use crate::failure::Failure;
 use crate::limits::EVENTS_WAIT_MS;
 use crate::service::request::serve::RequestContext;
 
-/// The header in which a browser names the last `id` that it got.
+/// The header in which a browser sends the last `id` that it received.
 const LAST_EVENT_ID: &str = "last-event-id";
 
-/// The fields of the request that say where it begins.
+/// The request fields that select the start position.
 const STARTS: [&str; 3] = ["cursor", "time_ms", "rows"];
 
 /// The time after which a browser reconnects, in milliseconds.
 const RECONNECT_MS: u32 = 3_000;
 
-/// The same after a permanent error, for a page that does not close the stream.
+/// The reconnection delay after a permanent error, for a page that does not close the stream.
 const RECONNECT_AFTER_PERMANENT_MS: u32 = 60_000;
 
 type Request = Map<String, Value>;
@@ -139,7 +139,7 @@ fn go_on(request: &mut Request, cursor: Value) {
     request.insert("cursor".into(), cursor);
 }
 
-/// What is sent of an outcome, and the request behind it. JSON in one line holds no line end, whatever users wrote.
+/// Returns the event for an outcome, and the next request. Compact JSON never contains a line break, whatever the data is.
 fn event(
     gateway: &Gateway,
     outcome: Result<Value, Failure>,
@@ -155,7 +155,7 @@ fn event(
     (event, Some(request))
 }
 
-/// The request that an address names.
+/// Builds the request from the keyspace and the query string of a URL.
 fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
     let mut request = Request::from_iter([("keyspace".to_owned(), keyspace.into())]);
     for (name, value) in pairs(query)? {
@@ -187,7 +187,7 @@ fn request(keyspace: String, query: &str) -> Result<Request, Failure> {
     Ok(request)
 }
 
-/// The names and values of a query. A name alone is `true`.
+/// The names and values in a query string. A name without a value means `true`.
 pub(super) fn pairs<'a>(query: &'a str) -> Result<Vec<(&'a str, String)>, Failure> {
     let pair = |text: &'a str| {
         let (name, value) = text.split_once('=').unwrap_or((text, "true"));

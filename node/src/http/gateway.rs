@@ -25,7 +25,7 @@ use crate::service::Edge;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
-/// A node's services and what their messages look like.
+/// A node's request handlers, and the descriptors of their messages.
 pub(super) struct Gateway {
     edge: Arc<Edge>,
     messages: Messages,
@@ -58,7 +58,7 @@ pub(super) async fn call(
     gateway.answer(served)
 }
 
-/// Stands before `/metrics`, which is open until there are access rules, and `/healthz`, which always is.
+/// Middleware for the probes. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
 pub(crate) async fn metrics_gate(
     State(edge): State<Arc<Edge>>,
     request: Request,
@@ -79,7 +79,7 @@ pub(crate) async fn metrics_gate(
     next.run(request).await
 }
 
-/// The status of a refusal, and the headers that HTTP's own clients go by.
+/// The HTTP status of an error, and the standard headers that HTTP clients act on.
 fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
     let status =
         StatusCode::from_u16(failure.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -116,7 +116,7 @@ pub(super) async fn describe(State(gateway): State<Arc<Gateway>>) -> Response {
     page(StatusCode::OK, &openapi::document(&gateway.messages))
 }
 
-/// A JSON value as a page.
+/// A response with a JSON body.
 pub(super) fn page(status: StatusCode, value: &Value) -> Response {
     let form = [(CONTENT_TYPE, "application/json")];
     (status, form, format!("{value}\n")).into_response()
@@ -147,7 +147,7 @@ impl Gateway {
         }
         // Protobuf cannot distinguish a missing value from an empty one, but JSON can.
         let lacks_value = call == "put" && request["value"].is_null();
-        // As a Pipe has it: so every call that it knows is served here, too.
+        // Parse the request as the body of a Pipe request, so that every call that a Pipe supports is also served here.
         let piped = self
             .messages
             .read::<v1::PipeRequest>("PipeRequest", json!({ call: request }));
@@ -218,7 +218,7 @@ impl Gateway {
         )
     }
 
-    /// A refusal as JSON.
+    /// Converts a failure to JSON.
     pub(super) fn refusal(&self, failure: Failure) -> Value {
         let error = self.messages.write("Error", &self.edge.error(failure));
         error.unwrap_or_else(|why| json!({"reason": "INTERNAL", "message": why}))

@@ -111,7 +111,7 @@ fn refusal(
 ) -> Option<(StatusCode, &'static str)> {
     let text = |name| headers.get(name).and_then(|it| it.to_str().ok());
     let server = |text: &str| text.parse::<Authority>().ok();
-    // HTTP/2 names the server in the address, and has no such header.
+    // HTTP/2 has no `Host` header, and puts the server's name in the URI.
     let host = text(HOST).and_then(server);
     let host = host.or_else(|| uri.authority().cloned());
     let is_listed = |host: &str| {
@@ -204,7 +204,7 @@ mod tests {
             let origin = format!("http://{host}");
             let page = [("host", host), ("origin", &origin), JSON];
             assert_eq!(status(&page), expected, "{host}");
-            // A program does not say so, and may use a name.
+            // A client that is not a browser sends no `Origin` header, and may use a host name.
             assert_eq!(status(&[("host", host), JSON]), 200);
         }
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::gateway::page;
 
-/// The longest part of an address that is repeated in an answer, characters.
+/// The maximum number of characters of a path that an error repeats.
 const REPEATED_MAX: usize = 80;
 
 fn refusal(status: StatusCode, reason: &str, message: &str) -> Response {
@@ -17,7 +17,7 @@ fn refusal(status: StatusCode, reason: &str, message: &str) -> Response {
     page(status, &error)
 }
 
-/// Nothing is served there.
+/// The error for an unknown path.
 pub(super) async fn nowhere(uri: Uri) -> Response {
     let path: String = uri.path().chars().take(REPEATED_MAX).collect();
     let message = format!(
@@ -28,7 +28,7 @@ pub(super) async fn nowhere(uri: Uri) -> Response {
     refusal(StatusCode::NOT_FOUND, "NOT_SERVED", &message)
 }
 
-/// A call is asked for by its address alone, which names no row.
+/// The error for a call with a method other than POST. The message shows an example request.
 pub(super) async fn no_post(Path((service, call)): Path<(String, String)>) -> Response {
     let row = r#""keyspace": "KEYSPACE", "key": "KEY""#;
     let body = match (&*service, &*call) {
@@ -38,7 +38,7 @@ pub(super) async fn no_post(Path((service, call)): Path<(String, String)>) -> Re
         ("kv", _) => format!("{{{row}}}"),
         _ => "{}".to_owned(),
     };
-    // Whoever knows other stores writes the key where the call belongs.
+    // Users of other key-value stores may put the key where the call's name belongs.
     let known = ["get", "put", "update", "scan", "delete", "members"].contains(&&*call);
     let call = match service == "kv" && !known {
         true => "get",
@@ -55,8 +55,8 @@ pub(super) async fn no_post(Path((service, call)): Path<(String, String)>) -> Re
     answer
 }
 
-/// Tells whoever comes to a port for gRPC with a browser or `curl` where to go, and lets nobody else's page in: gRPC needs
-/// HTTP/2, which browsers speak to no server without encryption.
+/// Returns an error that names the HTTP port to users who reach a gRPC port with a browser or `curl`. This also blocks requests
+/// from websites: gRPC needs HTTP/2, which browsers use only with TLS.
 pub(crate) async fn only_grpc(request: Request, next: Next) -> Response {
     if request.version() == Version::HTTP_2 {
         return next.run(request).await;

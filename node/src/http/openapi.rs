@@ -107,12 +107,12 @@ fn link(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// Adds the schema of a message, and of those in it.
+/// Adds the schema of a message and of the messages that it contains.
 fn describe(message: &MessageDescriptor, schemas: &mut BTreeMap<String, Value>) {
     if schemas.contains_key(message.name()) {
         return;
     }
-    // Before its fields: one may be of its own kind.
+    // Insert a placeholder before visiting the fields, because a message may contain itself.
     schemas.insert(message.name().to_owned(), Value::Null);
     let mut properties = serde_json::Map::new();
     for field in message.fields() {
@@ -160,7 +160,7 @@ fn property(field: &FieldDescriptor) -> Value {
     schema
 }
 
-/// What stands above something in its `.proto` file, on one line.
+/// The comment above an item in its `.proto` file, as one line.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let source = file.file_descriptor_proto().source_code_info.as_ref();
     let mut locations = source.iter().flat_map(|it| &it.location);
@@ -169,7 +169,7 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// `CompareAndSet` as `compare_and_set`.
+/// Converts `CompareAndSet` to `compare_and_set`.
 fn snake(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {

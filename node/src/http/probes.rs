@@ -11,7 +11,7 @@ use axum::response::Response;
 
 use crate::access::Credentials;
 
-/// What the listener knows about a connection.
+/// The listener's information about a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Accepted {
     pub(crate) shown: Credentials,

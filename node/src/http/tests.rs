@@ -18,13 +18,13 @@ use crate::json::Messages;
 
 /// One region, one node, a keyspace of each type.
 const TOPOLOGY: &str = include_str!("tests/topology.toml");
-/// Calls, and what they answer: see its head.
+/// The calls and their expected replies. The file's header explains the format.
 const SUITE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/src/http/tests/conformance.txt"
 );
 
-/// Serves the pages of a node; ends with the test's runtime.
+/// Serves a node's HTTP routes until the test's runtime ends.
 async fn serve(node: &Running) -> SocketAddr {
     serve_routes(routes(&node.edge).unwrap()).await
 }
@@ -36,7 +36,7 @@ async fn serve_routes(routes: Router) -> SocketAddr {
     address
 }
 
-/// Status, head and body of an answer.
+/// Sends a request, and returns the status, headers and body of the response.
 async fn ask(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String, String) {
     let mut socket = TcpStream::connect(address).await.unwrap();
     let length = body.len();
@@ -53,7 +53,7 @@ async fn ask(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16,
     (status, head.to_owned(), body.to_owned())
 }
 
-/// A way to ask a node: what it answers as JSON, a refusal as `Error`.
+/// A transport for calling a node. Replies are converted to JSON, and failures to an `Error`.
 enum Way {
     Http(SocketAddr),
     Grpc(Box<KvClient<Channel>>),
@@ -94,7 +94,7 @@ impl Way {
     }
 }
 
-/// The same request as a unary call.
+/// Sends the body of a Pipe request as a unary call.
 async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::Status> {
     Ok(match body {
         Ask::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
@@ -115,7 +115,7 @@ async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::St
     })
 }
 
-/// Whether a reply has all that is expected of it, and perhaps more.
+/// Whether a reply contains all expected fields. It may have additional fields.
 fn has(reply: &Value, expected: &Value) -> bool {
     match (reply, expected) {
         (Value::Object(reply), Value::Object(expected)) => {
@@ -129,7 +129,7 @@ fn has(reply: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Puts what an earlier reply said in place of `"$name"`.
+/// Replaces `"$name"` with the value that was saved from an earlier reply.
 fn recall(value: &mut Value, kept: &serde_json::Map<String, Value>) {
     match value {
         Value::String(text) => {
@@ -143,7 +143,7 @@ fn recall(value: &mut Value, kept: &serde_json::Map<String, Value>) {
     }
 }
 
-/// Makes every call of the suite and compares what comes back.
+/// Makes every call of the suite and checks the replies.
 async fn conforms(mut way: Way) {
     let messages = Messages::new().unwrap();
     let (mut reply, mut kept, mut calls) = (Value::Null, serde_json::Map::new(), 0);
@@ -266,7 +266,7 @@ async fn what_people_type_leads_them_on() {
         let to = head
             .lines()
             .find_map(|line| line.strip_prefix("location: "));
-        // As a browser reads it from there.
+        // Resolve the relative location as a browser would.
         let to = to.map(|to| to.replace("../", "/"));
         let to = to.unwrap_or_default();
         assert_eq!((status, to.trim_start_matches('/')), (307, "ui"), "{path}");
@@ -295,7 +295,7 @@ async fn what_people_type_leads_them_on() {
     }
 }
 
-/// Follows events until some words have come; all that came.
+/// Reads events until the text `until` has arrived, and returns everything that was read.
 async fn events(address: SocketAddr, path: &str, last_id: &str, until: &str) -> String {
     let mut socket = TcpStream::connect(address).await.unwrap();
     let head =

@@ -1,4 +1,4 @@
-//! The border, with messages that no honest peer sends.
+//! Tests of `Border`, with messages that an honest peer would not send.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const HOME: NodeId = NodeId(0);
 const NEIGHBOUR: NodeId = NodeId(1);
 const ABROAD: NodeId = NodeId(2);
 
-/// Keyspace 0 is everywhere, its part 1 stays in `eu`.
+/// Keyspace 0 is stored in all regions. Its part, keyspace 1, is restricted to `eu`.
 pub(crate) fn names() -> Arc<Names> {
     let text = r#"cluster_id = "c"
         epoch = 1

@@ -48,9 +48,9 @@ use crate::wire;
 /// The part of an [`Edge`] that serves operators.
 pub(super) struct AdminState {
     watchdog: DriverWatchdog,
-    /// Held by the digest that is being computed.
+    /// Held while a digest is computed, so that only one runs at a time.
     digest_turn: Mutex<()>,
-    /// Of shards read and pages merged for backups.
+    /// Limits the concurrent shard reads and page merges of backups and restores.
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
     reports: PeerReports,
@@ -89,7 +89,7 @@ impl Edge {
         shards.filter(|shard| self.holds(*shard))
     }
 
-    /// How the node is. Who asks shows by that whether it speaks plain text.
+    /// Returns the node's status. `asker` shows whether the caller connected without TLS.
     pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
         let names = &self.names();
         let (status, disk) = (self.driver.status(), self.driver.condition());
@@ -169,7 +169,7 @@ impl Edge {
         }
     }
 
-    /// Why a node that lost data does not vote yet.
+    /// Explains why a node that lost data does not vote yet.
     fn awaiting(&self, obstacle: &Obstacle) -> String {
         let names = self.names();
         let named = |nodes: &[NodeId]| {
@@ -324,7 +324,7 @@ impl Edge {
         })
     }
 
-    /// Digests, one request after the other and each within its deadline.
+    /// Computes digests. Requests run one at a time, and each fails at its deadline.
     pub(crate) async fn digests(
         &self,
         request: v1::DigestRequest,
@@ -361,7 +361,7 @@ impl Edge {
     }
 }
 
-/// What is wrong with a node's clock, for people; empty when nothing is.
+/// Describes the problems of a node's clock. Returns an empty string if there are none.
 fn clock_trouble(status: &replica::Status) -> String {
     let mut wrong = Vec::new();
     if let Some(off_ms) = status
@@ -413,7 +413,7 @@ fn standing(standing: &Standing) -> v1::Standing {
     }
 }
 
-/// The regions that vote on a keyspace, where another one is read-only for it.
+/// The regions that vote on a keyspace. The list is empty unless the keyspace also has a read-only region.
 fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
     // The previous topology's voters are needed until the last stage of rebalancing.
     let under_way = names.under_way().filter(|it| it.stage < Stage::Moved);

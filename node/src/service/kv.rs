@@ -49,9 +49,9 @@ use crate::wire::{self, Options, Target};
 
 /// The part of an [`Edge`] that reads and writes of rows use.
 pub(super) struct KvState {
-    /// The level of requests that name none.
+    /// The levels of requests that do not specify one.
     defaults: DefaultLevels,
-    /// Of the unary batches; a `Pipe` has its own.
+    /// Shared by unary batch reads. Each `Pipe` has its own capacity.
     batch_capacity: BatchCapacity,
     hot: HotKeys,
 }
@@ -66,10 +66,10 @@ impl KvState {
     }
 }
 
-/// Time a transport leaves for a request.
+/// The timeout that the transport sets for a request, if any.
 pub(crate) type TransportTimeout = Option<Duration>;
 
-/// What a write answers: its header, the new etag, a counter's value.
+/// The result of a write: its header, the new etag, and the value of a counter.
 struct Written {
     header: v1::ReplyHeader,
     etag: bytes::Bytes,
@@ -234,7 +234,7 @@ impl Edge {
         let command = Command::CompareAndSet(row, expect, value);
         let command = target.within(&request.sort, command);
         let (options, ttl) = (request.options, wire::ttl(request.ttl_ms)?);
-        // There is only one level it makes sense at, so it need not be said.
+        // A compare-and-set works only at level strong, so the request may omit the level.
         let done = self.write(target, command, ttl, options, Level::Strong, within);
         done.await.map(|done| v1::CompareAndSetReply {
             header: Some(done.header),
@@ -256,7 +256,7 @@ impl Edge {
                 target.add(&request.key, &request.sort, added, request.field.as_ref())?
             }
             Some(Change::Remove(element)) => Command::RemoveElement(row(Some(element))?),
-            // A flag is on while the set of nothing but itself has it.
+            // A flag is stored as a set whose only possible element is the flag itself.
             Some(Change::Turn(true)) => Command::AddElement(row(None)?),
             Some(Change::Turn(false)) => Command::RemoveElement(row(None)?),
             None => {
@@ -317,7 +317,7 @@ impl Edge {
         levels.max().unwrap_or(Level::Eventual)
     }
 
-    /// Reads the keys side by side, holding no more values than `room` has permits.
+    /// Reads the keys concurrently. The permits of `room` limit the number of values in memory.
     pub(crate) async fn batch_get(
         &self,
         request: v1::BatchGetRequest,
@@ -356,7 +356,7 @@ impl Edge {
         let mut batch = Batch::default();
         let mut keys = request.keys.iter();
         while let Some(reply) = replies.next().await {
-            // The first failure, and the first value too many, drop the rest, and so cancel it.
+            // Returning at the first failure, or when the reply gets too large, drops and so cancels the remaining reads.
             let sort = keys.next().map_or(&[][..], |key| &key.sort);
             batch.add(reply?, &|found| target.part(found, sort))?;
         }
@@ -366,7 +366,7 @@ impl Edge {
         })
     }
 
-    /// Waits until so many values more may be held.
+    /// Waits for the capacity to hold the values of `keys` more keys.
     async fn room_for<'a>(
         &self,
         keys: usize,
@@ -374,7 +374,7 @@ impl Edge {
         room: &'a Semaphore,
     ) -> Result<SemaphorePermit<'a>, Failure> {
         let left = options.deadline.saturating_sub(self.driver.monotonic());
-        // Of each key as many values may be there at once as wishes are asked for side by side.
+        // Each key can have one value in memory for each consistency preference that is read concurrently.
         let racing = options.wishes.iter().filter(|wish| wish.races()).count();
         let values = (keys * racing.max(1)).min(BATCH_READS_MAX);
         match tokio::time::timeout(left, room.acquire_many(values as u32)).await {
@@ -387,8 +387,8 @@ impl Edge {
     }
 }
 
-/// How many keys the batches of one Pipe, or all unary ones, read side by side. Eventual ones have a room of
-/// their own: the others may wait for regions that are far away or cut off.
+/// Limits the keys that are read concurrently by the batches of one Pipe, or by all unary batches. Eventual reads have their own
+/// semaphore, because other reads may wait for distant or unreachable regions.
 pub(crate) struct BatchCapacity {
     pub(crate) eventual: Semaphore,
     pub(crate) others: Semaphore,
@@ -412,24 +412,24 @@ impl BatchCapacity {
     }
 }
 
-/// The rows of a batch so far, and what they are worth together.
+/// The rows of a batch so far, and their combined guarantee.
 #[derive(Default)]
 struct Batch {
     sum: Option<ServedRead>,
     rows: Vec<v1::BatchRow>,
-    /// Values, bytes.
+    /// The total size of the values.
     bytes: usize,
 }
 
 impl Batch {
-    /// Adds the next row, or the `part` of it that was asked for, unless the values are too many for one reply.
+    /// Adds the next row, or the requested `part` of it. Fails if the values get too large for one reply.
     fn add(
         &mut self,
         served: ServedRead,
         part: &dyn Fn(Found) -> Result<Found, Failure>,
     ) -> Result<(), Failure> {
         match &mut self.sum {
-            // Its value is shared, not copied.
+            // The clone shares the value and does not copy it.
             None => self.sum = Some(served.clone()),
             Some(sum) => sum.join(&served),
         }
@@ -465,7 +465,7 @@ fn fence_of_read(level: Level, found: &Found, etag: &[u8]) -> u64 {
     }
 }
 
-/// What was found, its version, and the unix time at which it ends, milliseconds.
+/// Returns the content of a read, its etag, and its expiry time in Unix milliseconds.
 fn read(answer: Answer) -> Result<(Found, bytes::Bytes, u64), Failure> {
     match answer {
         Answer::Read {

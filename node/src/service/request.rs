@@ -44,9 +44,9 @@ use crate::traces::Traces;
 pub(super) struct RequestState {
     /// Set when the node is about to stop.
     stopping: AtomicBool,
-    /// Set as long as clients are to ask other nodes.
+    /// Set while clients should use other nodes.
     drained: AtomicBool,
-    /// Requests of clients under way.
+    /// The number of client requests in progress.
     serving: AtomicUsize,
     pipes: Streams,
     incoming_links: Streams,
@@ -87,7 +87,7 @@ impl Edge {
         self.requests.drained.load(Ordering::Relaxed)
     }
 
-    /// From now on the node is not healthy: it is about to stop.
+    /// Marks the node as stopping. It reports itself as unhealthy from now on.
     pub fn begin_to_stop(&self) {
         self.requests.stopping.store(true, Ordering::SeqCst);
         self.wake_waiting_streams();
@@ -111,9 +111,9 @@ impl Edge {
         self.recorded(asker, "drain", None, about, drain).await
     }
 
-    /// Sends what is left to say of traced requests.
+    /// Flushes the traces that have not been exported yet.
     pub async fn finish_traces(self: &Arc<Edge>) {
-        // A panic in there is told by itself, and nothing depends on it.
+        // A panic in the task is reported by the panic hook, and nothing depends on the result.
         let _ = self.blocking(|edge| edge.requests.traces.finish()).await;
     }
 }

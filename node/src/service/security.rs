@@ -46,17 +46,18 @@ use crate::store::Engine;
 use crate::store::keyring::{KeyInfo, Keyring, Rotation};
 use crate::subjects::SubjectKeyCache;
 
-/// What protects a node; by default nothing.
+/// The security features of a node. All are off by default.
 #[derive(Default)]
 pub(crate) struct Safeguards {
     pub(crate) certs: Option<Arc<Certs>>,
-    /// Whether it speaks plain text with no other machine.
+    /// Whether the node has no plaintext connections with other machines.
     pub(crate) is_closed: bool,
-    /// Where its store is encrypted.
+    /// Set if the node's store is encrypted.
     pub(crate) keys: Option<Arc<Keyring>>,
-    /// That of the store.
+    /// The storage engine.
     pub(crate) engine: Engine,
-    /// Whether it has no data and waits for a configuration that names it. By its file alone it would begin a cluster of its own.
+    /// Whether the node has no data and is waiting for a configuration that includes it. With only its topology file, it would
+    /// start a separate cluster.
     pub(crate) is_joining: bool,
 }
 
@@ -64,7 +65,7 @@ pub(crate) struct Safeguards {
 pub(super) struct SecurityState {
     safeguards: Safeguards,
     access: Access,
-    /// Where there are certificates.
+    /// Set if the node has certificates.
     audit: Option<Audit>,
     border: Derived<Border>,
     heard: PeerReports,

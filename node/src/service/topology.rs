@@ -53,16 +53,17 @@ use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, Topo
 pub(super) struct TopologyState {
     /// The newest configuration that the names and default levels follow.
     configuration: watch::Sender<Option<Arc<Configuration>>>,
-    /// Held while a change of it is proposed: the core takes one at a time.
+    /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
     change_turn: tokio::sync::Mutex<()>,
-    /// A peer's configuration that numbers things otherwise than this node's file.
+    /// A peer's configuration that assigns other IDs than this node's topology file does.
     offered: watch::Sender<Option<Arc<Configuration>>>,
-    /// Knows which formats the nodes read. Weak, since it holds the store, which has to close when the node stops.
+    /// The handshake state, which knows the formats that the nodes read. The reference is weak because that state holds the store,
+    /// which must close when the node stops.
     greeting: OnceLock<Weak<Greeting>>,
     joining: JoiningNodes,
 }
 
-/// A topology that is to follow another one.
+/// A validated successor of the current topology.
 struct PlannedTopology {
     names: Names,
     description: Bytes,
@@ -70,7 +71,7 @@ struct PlannedTopology {
     reply: v1::ApplyTopologyReply,
 }
 
-/// The nodes whose votes can not be counted on.
+/// The nodes that cannot be relied on to vote.
 #[derive(Default)]
 struct UnavailableVoters {
     lost: BTreeSet<NodeId>,
@@ -78,7 +79,7 @@ struct UnavailableVoters {
 }
 
 impl UnavailableVoters {
-    /// As a node knows them. It is none of its own peers, and may have lost data like any of them.
+    /// Reads the sets from a node's status. The node is not among its own peers, but may also have lost data.
     fn of(status: &replica::Status) -> UnavailableVoters {
         let peers = |is: fn(&&PeerStatus) -> bool| status.peers.iter().filter(is).map(|it| it.node);
         let own = (status.standing == Standing::Lost).then_some(status.node);
@@ -93,7 +94,7 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
     move |error| Failure::invalid(field, error.to_string())
 }
 
-/// What a request makes of the topology that runs.
+/// Computes the topology that results from applying a request to the current one.
 fn plan_topology(
     names: &Names,
     fleet: &NodePool,
@@ -153,12 +154,12 @@ fn plan_topology(
     })
 }
 
-/// Whether a node takes part, and is not given up.
+/// Whether a node is a member and has not been force-removed.
 fn is_counted_on(names: &Names, node: NodeId) -> bool {
     names.takes_part(node) && !names.moves().is_some_and(|it| it.gives_up(node))
 }
 
-/// Refuses by name what the core would not propose.
+/// Rejects a change that the core would not propose, with an error that uses names instead of IDs.
 fn may_move(
     names: &Names,
     next: &Names,
@@ -201,7 +202,7 @@ fn may_move(
     }
 }
 
-/// The topology that a request asks for, if it may be made now.
+/// Validates a request's size and expected epoch, and returns the topology that it describes.
 fn requested_topology(
     names: &Names,
     fleet: &NodePool,
@@ -242,7 +243,8 @@ fn requested_topology(
     fleet.with_values(&file, &request.set).map_err(wrong("set"))
 }
 
-/// The request that purges what has been dropped for long enough, unless somebody brings it back meanwhile.
+/// The request that purges the dropped keyspaces whose retention has ended. It fails if the topology changes first, for example
+/// because a keyspace is brought back.
 fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
     let due = names.dropped().filter(|(_, until_ms)| now_ms >= *until_ms);
     let purge: Vec<String> = due.map(|(name, _)| name.to_owned()).collect();
@@ -253,12 +255,12 @@ fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
     })
 }
 
-/// Those of some names that are of nodes, each once: a client's own text does not go into the audit log.
+/// Keeps only the names of existing nodes, without duplicates, so that arbitrary client text does not reach the audit log.
 fn known_nodes<'a>(names: &Names, named: &'a [String]) -> BTreeSet<&'a String> {
     named.iter().filter(|it| names.node(it).is_some()).collect()
 }
 
-/// The nodes that a move does or did without, and that have not caught up.
+/// The nodes that a current or past rebalancing has skipped, and that have not caught up.
 pub(crate) fn absent(names: &Names) -> Vec<String> {
     let absences = names.moves().map(|it| &it.absences).into_iter();
     let nodes = absences.flat_map(|it| it.absent.iter().chain(it.missed.keys()));
@@ -283,7 +285,7 @@ impl Edge {
         &self.topology.joining
     }
 
-    /// Changes the topology, or only says what would change.
+    /// Changes the topology, or only reports the changes if `plan_only` is set.
     pub(crate) async fn apply_topology(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -292,7 +294,7 @@ impl Edge {
         if request.plan_only {
             return Ok(self.validate(&self.names(), request)?.reply);
         }
-        // What came of it is in the log of every node, as `use_configuration`.
+        // Every node records the result in its audit log, as `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
         let mut about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
         if request.back {
@@ -351,7 +353,7 @@ impl Edge {
 
     /// Collects the facts that decide which node numbers can be reused.
     fn reuse(&self, names: &Names) -> Reuse {
-        // A stage that a member has done proves a version too, also while that member is down.
+        // A stage that a member has completed also proves that it knows a version, even while that member is down.
         let known_to = |node: NodeId| {
             let reported = self
                 .heard()
@@ -368,12 +370,13 @@ impl Edge {
         }
     }
 
-    /// Purges dropped keyspaces when their time is over, until the future is dropped. Every node tries, and the first one does.
+    /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node tries, and the first one
+    /// succeeds.
     pub(super) async fn keep_purging(&self) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
             let due = purge_due(&self.names(), self.driver.now().wall_ms);
-            // A node that is ahead of the others takes no writes.
+            // A node whose clock is ahead of the others is not writable, so it cannot purge too early.
             let Some(request) = due.filter(|_| self.driver.status().writable) else {
                 continue;
             };
@@ -388,7 +391,8 @@ impl Edge {
         }
     }
 
-    /// Also what changes nothing is decided: only then is it sure that this node knew the newest topology.
+    /// Proposes the change until it is decided. Even an empty change is proposed, to confirm that this node knew the newest
+    /// topology.
     async fn decide(
         &self,
         request: &v1::ApplyTopologyRequest,
@@ -429,7 +433,7 @@ impl Edge {
                 });
             }
             if !reply.changes.is_empty() && now.epoch() > reply.epoch {
-                // Nobody keeps the versions between, of which this may have been one.
+                // Intermediate versions are not retained, and this change may have been one of them.
                 return Err(undecided(
                     Reason::UnknownOutcome,
                     "the topology was changed several times during this request",
@@ -438,7 +442,7 @@ impl Edge {
         }
     }
 
-    /// Nothing has to be lost with a node that answers.
+    /// Rejects the force-removal of a reachable node, which can leave without data loss.
     fn may_give_up(&self, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<(), Failure> {
         let status = self.driver.status();
         let answers = |node: &&NodeId| {
@@ -459,7 +463,7 @@ impl Edge {
         }
     }
 
-    /// The move under way.
+    /// The rebalancing in progress, if any.
     pub(super) fn moving(&self, names: &Names) -> Option<v1::TopologyMove> {
         let (under_way, status) = (names.under_way()?, self.driver.status());
         let named = |nodes: &mut dyn Iterator<Item = NodeId>| {
@@ -481,7 +485,7 @@ impl Edge {
         })
     }
 
-    /// Whether this node goes by its file, and nothing was written at it.
+    /// Whether this node still uses its topology file and has not stored any write.
     pub(crate) fn is_unused(&self) -> bool {
         let status = self.driver.status();
         let known = status.configuration.as_ref();
@@ -491,7 +495,8 @@ impl Edge {
             && status.entries_uncommitted == 0
     }
 
-    /// A peer has a configuration that this node's file does not fit. It is of use to a node that has none, and no data.
+    /// Receives a peer's configuration that conflicts with this node's file. Only a node without a configuration or data can use
+    /// it.
     pub(crate) fn offer(&self, configuration: &Bytes) {
         if self.is_unused()
             && let Ok(offered) = Configuration::from_record(configuration)
@@ -500,7 +505,7 @@ impl Edge {
         }
     }
 
-    /// Returns the next configuration that is offered and `fits`.
+    /// Waits for an offered configuration for which `fits` returns true.
     pub(crate) async fn offered(
         &self,
         fits: impl Fn(&Arc<Configuration>) -> bool,

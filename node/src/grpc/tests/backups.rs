@@ -1,4 +1,4 @@
-//! Shards read and merged back in over the service.
+//! Reading shards and merging them back in through the admin service.
 
 use hansa_backup::log::RowState;
 use hansa_proto::v1::admin_client::AdminClient;

@@ -1,4 +1,4 @@
-//! Calls for changes at their bound.
+//! The limit on concurrent calls for changes.
 
 use tokio::task::JoinSet;
 

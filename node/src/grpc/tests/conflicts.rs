@@ -1,4 +1,4 @@
-//! The conflict log over the service. One node meets writes of another one by a backup that holds them.
+//! The conflict log through the admin service. A single node receives another node's writes from a backup.
 
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::value::State;
@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
 
-/// A page of a backup with one value, written by a node that is not here, long ago.
+/// A backup page with one value that an unknown node wrote long ago.
 fn foreign(node: &Running, key: &[u8], value: &[u8]) -> v1::MergePageRequest {
     let origin = Origin {
         node: NodeId(7),

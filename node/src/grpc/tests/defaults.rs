@@ -1,4 +1,4 @@
-//! Default levels that operators choose, and nodes that are drained.
+//! Default levels that operators set, and drained nodes.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1::admin_client::AdminClient;
@@ -22,7 +22,7 @@ fn reason(status: &Status) -> String {
     status.get_details_error_info().unwrap().reason
 }
 
-/// The level of a read that names none.
+/// The level of a read that does not specify one.
 async fn reached(node: &Running, keyspace: &str) -> Level {
     let reply = node.kv().await.get(get(keyspace, b"key")).await.unwrap();
     reply.into_inner().header.unwrap().level()
@@ -36,7 +36,7 @@ async fn a_chosen_level_counts_at_once_and_is_taken_back() {
     let chosen = admin.set_default_level(choice("profiles", "strong", Some(0)));
     assert_eq!(chosen.await.unwrap().into_inner().version, 1);
     assert_eq!(reached(&node, "profiles").await, Level::Strong);
-    // Ranges have no level strong.
+    // Scans do not support level strong.
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         ..v1::ScanRequest::default()
@@ -56,7 +56,7 @@ async fn a_chosen_level_counts_at_once_and_is_taken_back() {
         .collect();
     assert_eq!(levels[..2], ["strong", "eventual"]);
     assert_eq!(topology.default_levels_version, 1);
-    // Said twice it changes nothing.
+    // Repeating the request changes nothing.
     let again = admin.set_default_level(choice("profiles", "strong", None));
     assert_eq!(again.await.unwrap().into_inner().version, 1);
     let late = admin.set_default_level(choice("profiles", "session", Some(0)));
@@ -74,7 +74,7 @@ async fn a_chosen_level_counts_at_once_and_is_taken_back() {
     }
 }
 
-/// A clock value that is surely later than the last change of the level: other nodes may be ahead by a second.
+/// A clock value that is certainly later than the last change of the level. Other nodes may be ahead by a second.
 async fn after_all(node: &Running) -> u64 {
     while node.edge.hlc() <= node.edge.default_levels().since(KeyspaceId(0)) {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -167,7 +167,7 @@ async fn what_was_chosen_outlives_its_register() {
     assert_eq!(register().await.version, 0);
     node.edge.write_back::<Chosen>().await.unwrap();
     assert_eq!(register().await, known);
-    // The next change goes on from there.
+    // The next change continues from that version.
     let chosen = admin(&node)
         .await
         .set_default_level(choice("stock", "", Some(2)))

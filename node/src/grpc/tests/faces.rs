@@ -23,7 +23,7 @@ async fn health_is_told_by_level() {
         let request = HealthCheckRequest {
             service: name.to_owned(),
         };
-        // The first word may still be that of a starting node: wait for the change.
+        // The first status may still be that of a starting node, so wait for the change.
         let mut words = health.watch(request).await.unwrap().into_inner();
         loop {
             let word = words.message().await.unwrap().unwrap();
@@ -58,7 +58,7 @@ async fn a_node_with_a_link_makes_something_durable_all_the_time() {
     let mut driver = node.edge.driver.clone();
     driver.link_up(NodeId(1));
     node.edge.metrics.link(NodeId(1), true);
-    // Nobody asks anything: what is written is the clock's bound, for the heartbeats.
+    // There are no requests. The node writes only the clock bound for its heartbeats.
     let durable = async {
         while node.edge.metrics.groups() < 4 {
             assert!(node.edge.disk_answers());
@@ -188,7 +188,7 @@ async fn digests_are_computed_one_after_the_other_and_in_bounded_time() {
     let turn = node.edge.digest_turn().lock().await;
     let mut request = tonic::Request::new(v1::DigestRequest::default());
     request.set_timeout(Duration::from_millis(100));
-    // Asked without a connection, whose own timer would race the node's.
+    // Call the service directly, because a connection's own timer would race with the node's.
     let service = admin::NodeAdmin::new(Arc::clone(&node.edge));
     let late = v1::admin_server::Admin::digest(&service, request)
         .await
@@ -279,7 +279,7 @@ async fn a_probe_is_told_the_levels_until_the_node_stops() {
     assert!(check().unwrap().contains("eventual"));
     node.edge.begin_to_stop();
     assert!(check().unwrap_err().contains("stopping"));
-    // The reporter hears it, too, without being told.
+    // The health reporter also notices the change automatically.
     let mut health = HealthClient::new(channel(node.clients).await);
     let request = HealthCheckRequest {
         service: "hansa.v1.Kv/eventual".to_owned(),

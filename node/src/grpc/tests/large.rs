@@ -1,4 +1,4 @@
-//! Requests that are too long, by a byte and by a lot: told so at once, and nobody else suffers.
+//! Requests that are slightly or far too large are rejected at once, and do not affect other requests.
 
 use hansa_proto::v1::pipe_reply::Body;
 use hansa_proto::v1::pipe_request::Body as Ask;
@@ -41,7 +41,7 @@ async fn a_longest_value_passes_both_ways() {
     kv.compare_and_set(request).await.unwrap();
 }
 
-/// Sends an innocent request, one that is too long, and, where the stream lives on, another innocent one.
+/// Sends valid requests, an oversized request, and another valid request if the stream survives.
 async fn beside_the_innocent(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>) {
     let node = run(ALONE).await;
     let (sender, asked) = mpsc::channel(64);

@@ -14,7 +14,7 @@ fn frame(body: Body) -> PeerFrame {
     PeerFrame { body: Some(body) }
 }
 
-/// Dials a node and says one frame.
+/// Connects to a node and sends one frame.
 async fn dial(
     node: &Running,
     first: Body,
@@ -77,7 +77,7 @@ async fn a_peer_of_ours_is_greeted_and_heard() {
     assert_eq!(ours.node, "us-east-1");
     say.send(frame(message(&node, 1))).await.unwrap();
     drop(say);
-    // The link ends when the peer has said everything, and by then the driver has it.
+    // The link ends after the peer's last frame, which has reached the driver by then.
     assert!(heard.message().await.unwrap().is_none());
     let text = node.edge.metrics.encode().unwrap();
     let counted = "peer=\"eu-central-1\",peer_region=\"eu-central\",direction=\"received\",kind=\"start_ask\"} 1";

@@ -55,7 +55,7 @@ async fn a_pipe_says_hello_then_answers_everything_once() {
     );
     assert!(hello.server_hlc > 0);
 
-    // More than may be open at once: the rest waits in the stream.
+    // More requests than can be open at once. The rest wait in the stream.
     let count = 3000u64;
     let feed = tokio::spawn(async move {
         for id in 1..=count {
@@ -103,7 +103,7 @@ async fn a_refused_request_leaves_the_stream_alone() {
         panic!("not refused");
     };
     assert_eq!((id, error.field.as_str()), (2, "body"));
-    // A number may be used again once it was answered.
+    // An ID may be reused once its request is answered.
     sender
         .send(ask(2, Ask::Put(put(b"k", b"v"))))
         .await
@@ -125,7 +125,7 @@ async fn a_client_that_breaks_the_rules_loses_the_stream() {
     let status = replies.message().await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
 
-    // Two requests under one number: both are read before either is answered.
+    // Two requests with the same ID. Both are read before either is answered.
     let requests = [7, 7].map(|id| Ok(ask(id, Ask::Get(get("profiles", b"k")))));
     let requests = tokio_stream::iter(requests);
     let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
@@ -155,7 +155,7 @@ fn new_rules_count_on_a_pipe_that_is_open() {
         node.edge.access().take(&nobody).unwrap();
         matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
     };
-    // A test breaks a rule on its own thread only.
+    // A mutant is enabled only on the test's own thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

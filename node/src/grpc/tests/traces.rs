@@ -1,4 +1,4 @@
-//! Requests that their callers trace.
+//! Requests with a trace context.
 
 use hansa_proto::v1::pipe_request::Body;
 

@@ -1,4 +1,4 @@
-//! Bounded staleness and ranked wishes, at one node.
+//! Bounded staleness and ranked consistency preferences, on one node.
 
 use hansa_consistency::key::RegionId;
 use hansa_consistency::session::{Context, SessionToken};
@@ -54,7 +54,7 @@ fn within(max_staleness_ms: u32) -> Option<RequestOptions> {
     })
 }
 
-/// The level that was reached, which wish that was, and why the others were not granted.
+/// The achieved level, the rank of the preference that was met, and the reasons why the higher-ranked ones were not.
 fn granted(header: Option<v1::ReplyHeader>) -> (Level, Option<u32>, Vec<String>) {
     let header = header.unwrap();
     let level = header.level();
@@ -101,7 +101,7 @@ async fn the_best_wish_that_holds_is_granted_and_named() {
     assert_eq!(told(&status).1, "AWAITING_READMISSION");
 }
 
-/// A session that has seen something of a region which never answers.
+/// A session token that covers a write from a region that never answers.
 fn seen_there(node: &Running) -> bytes::Bytes {
     let now = Hlc::from_ms(node.edge.driver.now().wall_ms);
     let context = Context::of(RegionId(1), now);
@@ -124,7 +124,7 @@ async fn the_next_wish_counts_when_the_time_of_a_better_one_is_up() {
     let missed = vec!["SESSION_UNAVAILABLE".to_owned()];
     assert_eq!(granted(reply.header), (Level::Eventual, Some(1), missed));
 
-    // One without a time of its own leaves some to the next.
+    // A preference without its own time limit leaves some time for the next one.
     let options = request.options.as_mut().unwrap();
     (options.deadline_ms, options.wishes[0].within_ms) = (200, 0);
     let reply = kv.get(request).await.unwrap().into_inner();

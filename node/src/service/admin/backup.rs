@@ -42,7 +42,7 @@ use crate::service::Edge;
 use crate::store::{StoreError, View};
 use crate::wire::{self, Target};
 
-/// The pages of a shard on their way to a client.
+/// The stream of a shard's pages to a client.
 pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
 
 /// Adds a stored row to a page, unless the row is internal.
@@ -71,7 +71,7 @@ fn finish_page(page: PageBuilder, staleness: Option<Duration>, last: bool) -> v1
     }
 }
 
-/// The rows of a page for a keyspace, and the cluster that they are of.
+/// Decodes a page for a keyspace. Returns the cluster that the page came from, and the rows.
 fn rows_of(
     target: Target,
     policy: &Keyspace,
@@ -130,7 +130,7 @@ impl Edge {
         .await
     }
 
-    /// Whether this node holds a whole replica of a shard.
+    /// Whether this node holds a complete replica of a shard.
     pub(in crate::service) fn holds(&self, shard: ShardId) -> bool {
         let names = self.names();
         let none = Moves::default();
@@ -138,7 +138,8 @@ impl Edge {
         placement.readers().contains(self.node) && !self.is_joining()
     }
 
-    /// The keyspace of this name, if somebody may read and merge its pages. Who has subjects' keys can undo erasures, and make them.
+    /// Resolves a keyspace, and checks that the caller may read and merge its pages. Access to the keys of data subjects also
+    /// requires the `erase` permission, because it lets the caller undo or cause erasures.
     pub(in crate::service) fn may_back_up(
         &self,
         asker: &Asker,
@@ -153,7 +154,7 @@ impl Edge {
         Ok(id)
     }
 
-    /// Reads one shard on a thread of its own, as fast as the pages are taken.
+    /// Reads one shard on a separate thread, as fast as the client consumes the pages.
     pub(crate) async fn read_shard(
         self: &Arc<Edge>,
         request: v1::ReadShardRequest,
@@ -212,21 +213,21 @@ impl Edge {
                 read = rows.map(ControlFlow::Continue);
             }
             if let Err(error) = read {
-                // Nobody may be there to hear it.
+                // The client may have disconnected.
                 let _ = send(Err(edge.refusal(Failure::of(cluster, unread(&error)))));
             }
         });
         Ok(ReceiverStream::new(taken))
     }
 
-    /// How much the shard may lack of what others hold. Refused while it is fetched from peers after a loss.
+    /// How far this replica of the shard may lag behind the others. Fails while the node refetches the shard after a data loss.
     async fn staleness_of(&self, shard: ShardId) -> Result<Option<Duration>, Failure> {
         let deadline = self.after(Duration::from_millis(DEADLINE_DEFAULT_MS));
         let reply = self.ask(scan_first_row(shard, deadline));
         Ok(reply.await?.receipt.staleness)
     }
 
-    /// Merges all rows of a page in, side by side.
+    /// Merges all rows of a page concurrently.
     pub(crate) async fn merge_page(
         &self,
         request: v1::MergePageRequest,
@@ -244,7 +245,7 @@ impl Edge {
             .keyspace(target.id)
             .ok_or_else(Failure::unknown_keyspace)?;
         let (cluster, rows) = rows_of(target, policy, &request.page)?;
-        // Merged in here they would be hidden, and where they may not be.
+        // Keys of another part would be unreachable here, and could be stored outside their allowed regions.
         let mut keys = rows.iter().filter_map(|(row, _)| row.parts());
         if keys.any(|it| names.part_for(target.id, &it.partition) != target.id) {
             let message = "the page contains keys that belong to a different part of the \
@@ -259,7 +260,7 @@ impl Edge {
         let _room = self.admin.backup_capacity.acquire().await;
         let merge = |(row, state)| self.merge_row(policy, deadline, row, cluster, state);
         let mut merging: FuturesUnordered<_> = rows.into_iter().map(merge).collect();
-        // One row that can not come in keeps no other one out.
+        // A failed row does not prevent the other rows from being merged.
         let mut failed = None;
         while let Some(merged) = merging.next().await {
             failed = failed.or(merged.err());
@@ -270,7 +271,7 @@ impl Edge {
         }
     }
 
-    /// Merges one row in, so that strong operations see it from now on.
+    /// Merges one row, so that all later strong operations see it.
     async fn merge_row(
         &self,
         policy: &Keyspace,
@@ -284,7 +285,7 @@ impl Edge {
         {
             return Ok(());
         }
-        // In so many regions that each majority has one of them.
+        // Write to enough regions that every majority includes one of them.
         let names = self.names();
         let regions = names
             .topology()
@@ -295,16 +296,16 @@ impl Edge {
         let merge = Command::Merge(row.clone(), cluster, state);
         self.ask(plain(merge, Level::Eventual, further, deadline))
             .await?;
-        // With several replicas in a region the entry may be there before it is applied by all who are asked.
+        // With several replicas per region, the write may be acknowledged before every replica in a quorum has applied it.
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
             return Ok(());
         }
-        // A condition must not miss it, also where a ballot was kept from before: a strong read absorbs it under a new one.
+        // A later condition must see the row even under a reserved ballot. A strong read absorbs the row under a new ballot.
         let absorbed: Result<Reply, Failure> = self
             .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
             .await;
         match absorbed {
-            // It was absorbed, and only can not be shown.
+            // The row was absorbed. Only its value cannot be returned.
             Err(failure) if failure.reason == Reason::Overflow.name() => Ok(()),
             other => other.map(drop),
         }
@@ -328,7 +329,7 @@ fn partly_applied(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Reads a shard to its end, or until a page is not taken. The first page comes in any case.
+/// Reads a shard to its end, or until `each` breaks. Even an empty shard has one page.
 fn read_pages(
     view: &dyn View,
     cluster: ClusterId,
@@ -359,7 +360,7 @@ fn read_pages(
     Ok(())
 }
 
-/// Strong writes that were accepted here and are not known to be decided, a page each; until one is not taken.
+/// Emits one page for each strong write that this node has accepted and does not know to be chosen. Stops when `each` breaks.
 fn read_undecided(
     view: &dyn View,
     cluster: ClusterId,
@@ -383,7 +384,7 @@ fn read_undecided(
     read.map(|()| taken)
 }
 
-/// The page of an accepted value, unless the row shows it already.
+/// Returns the page for an accepted value, or `None` if the row already includes that value.
 fn undecided(
     view: &dyn View,
     cluster: ClusterId,

@@ -23,7 +23,7 @@ use crate::service::Edge;
 use crate::store::{StoreError, View};
 use crate::wire;
 
-/// What is asked for, as the store names it.
+/// A request for conflicts, with its names resolved to the IDs that the store uses.
 struct ConflictQuery {
     asker: Asker,
     keyspace: Option<KeyspaceId>,
@@ -31,12 +31,12 @@ struct ConflictQuery {
     id: u64,
     values: bool,
     after: u64,
-    /// What has ended by now is not shown.
+    /// Values that have expired by this time are omitted.
     now: Hlc,
 }
 
 impl Edge {
-    /// A page of what this node found, of the rows that the asker could get here.
+    /// Returns a page of the conflicts that this node detected, limited to rows that the caller may read here.
     pub(crate) async fn conflicts(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -87,7 +87,7 @@ impl Edge {
         Ok(page)
     }
 
-    /// A conflict with its value as it was written; `None` when that is erased.
+    /// Decrypts the value of a conflict. Returns `None` if its subject was erased.
     async fn in_plain(&self, mut conflict: v1::Conflict) -> Result<Option<v1::Conflict>, Failure> {
         let Some(stored) = conflict.value.take() else {
             return Ok(Some(conflict));
@@ -125,7 +125,7 @@ impl Edge {
                 return ControlFlow::Break(());
             }
             last = number;
-            // One that is damaged is as good as dropped.
+            // A corrupted record is skipped, as if it had been dropped from the log.
             let conflict = record.ok().and_then(|it| Conflict::from_record(&it).ok());
             if let Some(shown) = conflict.and_then(|it| self.shown(&it, wanted)) {
                 bytes += shown.key.len() + shown.sort.len() + SIDES_BYTES;
@@ -137,7 +137,7 @@ impl Edge {
         Ok(page)
     }
 
-    /// A conflict as it is told, if it is wanted and may be shown.
+    /// Converts a conflict for the reply. Returns `None` if it does not match the query or must not be shown.
     fn shown(&self, conflict: &Conflict, wanted: &ConflictQuery) -> Option<v1::Conflict> {
         let names = self.names();
         let (row, id) = (&conflict.row, conflict.id());
@@ -185,7 +185,7 @@ impl Edge {
             Tag::Entry(dot) => (dot.origin.node, false),
             Tag::Strong(ballot, _) => (ballot.origin.node, true),
         };
-        // Of a backup's rows it may be a node of another cluster.
+        // A row that was restored from a backup may name a node of another cluster.
         let region = names.node_names(node).map(|node| node.region);
         v1::ConflictSide {
             region: region.map_or("?", |it| names.region_name(it)).to_owned(),
@@ -198,5 +198,5 @@ impl Edge {
     }
 }
 
-/// What a conflict has on the wire beside key and value, bytes: about.
+/// The approximate encoded size of a conflict without its key and value, in bytes.
 const SIDES_BYTES: usize = 200;

@@ -12,8 +12,8 @@ use crate::limits::{DISK_SILENT_MAX, STATUS_SILENT_MAX};
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
 
-/// The levels that can be served now, lowest first. A node that still fetches what it lost serves none; a disk that
-/// does not answer takes no writes, like a full one.
+/// The levels that can be served now, weakest first. A node that is still fetching lost data serves none. An unresponsive disk
+/// prevents writes, as a full disk does.
 pub(crate) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Level> {
     if status.shards_refilling > 0 {
         return Vec::new();
@@ -36,24 +36,24 @@ fn is_leaving(status: &Status) -> bool {
     })
 }
 
-/// Notices when the driver falls silent: when its thread hangs, or when it has no replica any more. Then not even
-/// a read is answered, and the last status it published says nothing.
+/// Detects that the driver has stopped publishing its status, because its thread hangs or it has lost its replica. Such a driver
+/// does not even answer reads, and its last status is meaningless.
 #[derive(Debug)]
 pub(crate) struct DriverWatchdog {
     last: Mutex<(Arc<Status>, Instant)>,
 }
 
 impl DriverWatchdog {
-    /// Heard of at `now`.
+    /// Starts with a status that was seen at `now`.
     pub(super) fn new(status: Arc<Status>, now: Instant) -> DriverWatchdog {
         DriverWatchdog {
             last: Mutex::new((status, now)),
         }
     }
 
-    /// Whether `status`, the newest there is at `now`, is an old one. Must be asked every [`HEALTH_INTERVAL`](crate::limits::HEALTH_INTERVAL).
+    /// Whether the latest `status` is stale at `now`. Must be called every [`HEALTH_INTERVAL`](crate::limits::HEALTH_INTERVAL).
     fn is_silent(&self, status: &Arc<Status>, now: Instant) -> bool {
-        // A panic elsewhere leaves a whole pair.
+        // The pair stays consistent even if another thread panicked.
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if !Arc::ptr_eq(&last.0, status) {
             *last = (Arc::clone(status), now);
@@ -62,7 +62,7 @@ impl DriverWatchdog {
     }
 }
 
-/// Why a node serves nothing at all.
+/// The reason why a node does not serve any request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum NotServing {
     #[error("stopping: the node is shutting down and does not serve requests")]
@@ -89,7 +89,7 @@ pub(crate) enum NotServing {
 }
 
 impl Edge {
-    /// The levels that can be served now, lowest first: at least one, unless the node still fetches what it lost.
+    /// The levels that can be served now, weakest first. The list is empty only while the node is fetching lost data.
     pub(crate) fn levels(&self) -> Result<Vec<Level>, NotServing> {
         let status = self.driver.status();
         if self.is_stopping() {
@@ -117,9 +117,9 @@ impl Edge {
         Ok(levels(&status, &disk, answers))
     }
 
-    /// Whether the disk has made something durable lately, or had nothing to.
+    /// Whether the disk has recently completed a sync, or had nothing to sync.
     pub(crate) fn disk_answers(&self) -> bool {
-        // A clock that waits for others to catch up has no bound to write.
+        // A node whose clock is ahead does not write a clock bound while it waits for the others, so its disk is idle.
         let waits = self.driver.status().clock_ahead > std::time::Duration::ZERO;
         waits || self.metrics.disk_silent_for() <= DISK_SILENT_MAX
     }
@@ -146,7 +146,7 @@ impl metrics::Health for Edge {
 
     fn check(&self) -> Result<String, String> {
         let levels = match self.levels() {
-            // It is well: whoever restarts what is ill must leave it alone.
+            // The node is healthy, so a supervisor that restarts unhealthy nodes must not restart it.
             Err(down @ (NotServing::Drained | NotServing::Witness | NotServing::Leaving)) => {
                 return Ok(down.to_string());
             }

@@ -115,7 +115,7 @@ impl Edge {
         describe(&self.names(), self.node, &shards)
     }
 
-    /// Adds the keyspace's name and the advice to a refusal that reports a lost keyspace. The core does not know names.
+    /// Adds the keyspace's name and the advice to an error that reports a lost keyspace. The core does not know names.
     pub(in crate::service) fn name_lost_keyspace(
         &self,
         keyspace: KeyspaceId,

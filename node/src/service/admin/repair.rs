@@ -12,7 +12,7 @@ use crate::limits::REPAIR_BEGINS_WITHIN;
 use crate::service::Edge;
 
 impl Edge {
-    /// Begins what is asked for, and says how far it is.
+    /// Starts a repair if one is requested, and reports the progress.
     pub(crate) async fn repair(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -37,14 +37,14 @@ impl Edge {
         Ok(reply)
     }
 
-    /// Returns when the status tells of it.
+    /// Starts a repair, and returns when the driver's status shows it.
     async fn begin_repair(&self, mend: bool) {
         let mut driver = self.driver.clone();
         let before = driver.status().repair.begun;
         driver.repair(mend);
         let told =
             async { while driver.status().repair.begun == before && driver.next_status().await {} };
-        // A disk that does not answer holds the driver up. The reply says then that nothing runs yet.
+        // An unresponsive disk blocks the driver. The reply then reports that no repair is running yet.
         let _ = tokio::time::timeout(REPAIR_BEGINS_WITHIN, told).await;
     }
 

@@ -10,20 +10,21 @@ use hansa_proto::v1;
 
 use crate::settings::Names;
 
-/// What each node said last.
+/// The latest report of each node.
 #[derive(Debug, Default)]
 pub(crate) struct Trips(Mutex<BTreeMap<NodeId, Vec<v1::PeerTrip>>>);
 
 impl Trips {
-    /// A node has told its own.
+    /// Stores the round-trip times that a node has reported.
     pub(crate) fn heard(&self, from: NodeId, mut trips: Vec<v1::PeerTrip>) {
         trips.truncate(REGIONS_MAX);
-        // A panic elsewhere leaves whole lists.
+        // The lists stay consistent even if another thread panicked.
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         heard.insert(from, trips);
     }
 
-    /// The shortest from each region to each, but for the own one: those are its peers'. Of nodes that answer now.
+    /// The shortest round-trip time for each pair of other regions, as reported by the nodes that are reachable now. The times for
+    /// this node's own region are in the status of its peers.
     pub(in crate::service) fn between(
         &self,
         names: &Names,

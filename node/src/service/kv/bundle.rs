@@ -18,12 +18,12 @@ impl Target {
         self.policy.value_type == ValueType::Bundle
     }
 
-    /// Whether it takes writes at level strong only.
+    /// Whether the keyspace accepts only strong writes.
     pub(in crate::service) fn is_strong_only(&self) -> bool {
         self.is_bundle() || self.policy.mixing == Mixing::StrongOnly
     }
 
-    /// The level of writes that name none. There is only one at which a bundle takes any.
+    /// The level of writes that do not specify one. A bundle accepts only strong writes.
     pub(in crate::service) fn write_level(&self) -> Level {
         match self.is_bundle() {
             true => Level::Strong,
@@ -31,7 +31,7 @@ impl Target {
         }
     }
 
-    /// A command about one register; in a bundle, what it does to that.
+    /// Translates a command for one register into a change of its bundle. Does nothing in other keyspaces.
     pub(super) fn within(&self, sort: &Bytes, command: Command) -> Command {
         let alter = |row, expect, value| Command::Alter(row, altering(sort, expect, value));
         match command {
@@ -43,7 +43,7 @@ impl Target {
         }
     }
 
-    /// What was found of one register.
+    /// Selects one register from a bundle that was read. Does nothing in other keyspaces.
     pub(super) fn part(&self, found: Found, sort: &[u8]) -> Result<Found, Failure> {
         if !self.is_bundle() {
             return Ok(found);
@@ -52,7 +52,7 @@ impl Target {
         Ok(register.map_or(Found::Nothing, Found::Value))
     }
 
-    /// What an atomic write does to a bundle.
+    /// Translates an atomic write into a change of a bundle.
     pub(super) fn alteration(&self, request: &v1::AtomicRequest) -> Result<Alteration, Failure> {
         if request.conditions.len() > ATOMIC_CHANGES_MAX {
             let count = request.conditions.len();
@@ -119,7 +119,7 @@ fn open(found: &Found) -> Result<Bundle, Failure> {
     Bundle::of(bytes).map_err(|_| Failure::internal("cannot decode a stored bundle"))
 }
 
-/// The registers of a scanned bundle, a row for each that `fits`.
+/// Returns one row for each register of a scanned bundle whose sort key `fits`.
 pub(crate) fn rows(
     row: &ScannedRow,
     fits: &dyn Fn(&[u8]) -> bool,
@@ -139,7 +139,7 @@ pub(crate) fn rows(
     Ok(registers.map(row).collect())
 }
 
-/// The registers of a bundle, as a change tells them.
+/// Converts the registers of a bundle to the content of a change event.
 pub(crate) fn content(found: &Found) -> Result<v1::change::Content, Failure> {
     let register = |(sort, value): (&Bytes, &Bytes)| v1::BundleRegister {
         sort: sort.clone(),

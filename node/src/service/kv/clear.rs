@@ -101,7 +101,7 @@ impl Edge {
     }
 }
 
-/// The prefix that the storage keys of exactly the requested rows have.
+/// The storage key prefix that selects exactly the requested rows.
 fn prefix_of(target: Target, request: &v1::ClearRequest) -> Result<Bytes, Failure> {
     let (key, sort) = (&request.key[..], request.sort.as_deref());
     let storage_key = |row: Row| row.as_bytes().clone();

@@ -10,7 +10,7 @@ use crate::wire::request_ids::{is_after, is_said};
 use crate::wire::{self, Target};
 
 impl Edge {
-    /// Where a request wants to go, with the default level that counts now.
+    /// Resolves a keyspace's name, and fills in its current default level.
     pub(in crate::service) fn target(&self, keyspace: &str) -> Result<Target, Failure> {
         let target = wire::target(&self.names(), keyspace)?;
         Ok(Target {
@@ -19,15 +19,16 @@ impl Edge {
         })
     }
 
-    /// Refuses a repeated write whose first attempt had the default level, unless it is sure which one that was: only the node
-    /// that took it knows, and only as long as it applied the same one.
+    /// Rejects a retried write whose first attempt used the default level, unless that level is known for certain. Only the node
+    /// that received the first attempt knows the level, and only if its default has not changed since.
     pub(super) fn same_default(
         &self,
         target: Target,
         command: &Command,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        // These have one level that they can have; a configuration may have made a keyspace strong only since the first attempt.
+        // These writes have only one possible level. However, a configuration change may have made a keyspace strong-only since the
+        // first attempt.
         let was_strong_only = target.is_strong_only()
             && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
         let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));

@@ -25,7 +25,7 @@ pub(crate) struct HotKeys {
 struct Windows {
     began: Instant,
     now: Vec<Counter>,
-    /// The last whole window; empty before there was one.
+    /// The last complete window. Empty until the first window has ended.
     last: Vec<Counter>,
 }
 
@@ -34,7 +34,7 @@ struct Counter {
     keyspace: u16,
     key: RowParts,
     count: u64,
-    /// What it may have from the key before it.
+    /// The part of the count that was inherited from the counter's previous key.
     inherited: u64,
 }
 
@@ -50,7 +50,7 @@ impl HotKeys {
         }
     }
 
-    /// A client asks for this. One in [`HOT_KEYS_SAMPLE`] is looked at.
+    /// Records a client's request. One request in [`HOT_KEYS_SAMPLE`] is sampled.
     pub(in crate::service) fn note(&self, command: &Command) {
         let sampled = self
             .asked
@@ -64,10 +64,10 @@ impl HotKeys {
     }
 
     fn count(&self, keyspace: u16, key: RowParts, now: Instant) {
-        // A panic elsewhere leaves counters that are a little off.
+        // A panic in another thread can only leave the counters slightly inaccurate.
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         windows.turn(now);
-        // Elements of a set are its key's.
+        // Requests for the elements of a set count toward the set's key.
         let same = |it: &&mut Counter| {
             it.keyspace == keyspace && it.key.partition == key.partition && it.key.sort == key.sort
         };
@@ -88,7 +88,8 @@ impl HotKeys {
         });
     }
 
-    /// Those of the last window, the hottest first. Requests that were seen once are left out: any key may be among them.
+    /// The hot keys of the last window, hottest first. Keys that were sampled only once are omitted, because that can happen to any
+    /// key.
     pub(in crate::service) fn hottest(&self, names: &Names, now: Instant) -> Vec<v1::HotKey> {
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         windows.turn(now);
@@ -116,14 +117,14 @@ impl HotKeys {
 }
 
 impl Windows {
-    /// Begins the next window when this one is over.
+    /// Starts the next window if the current one has ended.
     fn turn(&mut self, now: Instant) {
         let past = now.saturating_duration_since(self.began);
         if past < HOT_KEYS_WINDOW {
             return;
         }
         let over = std::mem::take(&mut self.now);
-        // After a longer silence the last window is an empty one.
+        // If a whole window has passed without samples, the last window is empty.
         self.last = if past < HOT_KEYS_WINDOW * 2 {
             over
         } else {
@@ -168,7 +169,7 @@ mod tests {
             (&found[0].key[..], found[0].keyspace.is_empty()),
             (&b"hot"[..], false)
         );
-        // 250 samples, but for those that came before it had a counter of its own.
+        // 250 samples, minus those that arrived before the key had its own counter.
         let expected = 250.0 * HOT_KEYS_SAMPLE as f64 / HOT_KEYS_WINDOW.as_secs_f64();
         assert!(
             (expected * 0.9..=expected).contains(&found[0].per_second),

@@ -19,7 +19,7 @@ use crate::wire;
 
 /// The elements of one set, in order.
 struct Elements {
-    /// What the next page is asked with; `None` behind the last.
+    /// The request for the next page, or `None` after the last page.
     next: Option<v1::MembersRequest>,
     read: VecDeque<Bytes>,
     header: Option<v1::ReplyHeader>,
@@ -65,12 +65,12 @@ impl Edge {
             one.read.pop_front_if(|_| order != Ordering::Greater);
             other.read.pop_front_if(|_| order != Ordering::Less);
         }
-        // Rounded first: else the exact number could be found by asking with other bounds.
+        // Round before comparing. Otherwise a caller could find the exact count by varying `at_least`.
         let common = common - common % OVERLAP_STEP;
         if common < least.into() {
             return Err(Failure::too_few(least));
         }
-        // A token would tell when an element was added last.
+        // A session token would reveal when an element was last added.
         let header = one.header.map(|it| v1::ReplyHeader {
             session_token: Bytes::new(),
             ..it
@@ -78,7 +78,7 @@ impl Edge {
         Ok(v1::OverlapReply { header, common })
     }
 
-    /// Until there is an element, or none is left.
+    /// Reads pages until an element is buffered or the set is exhausted.
     async fn read_on(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
         while let Some(mut request) = set.next.take_if(|_| set.read.is_empty()) {
             let left = deadline.checked_sub(self.driver.monotonic());

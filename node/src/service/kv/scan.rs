@@ -76,11 +76,11 @@ impl Edge {
         let options = self.scan_options(target, request.options.clone(), within)?;
         let mut size = page_rows(request.page_size)?;
         loop {
-            // Boxed, or the future of every request would have room for it.
+            // Boxed, so that it does not enlarge the future of every request.
             let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
             let (reply, items) = page.await?;
-            // One that is too long would end a Pipe, with all that is open on it. That takes bundles: each of their registers repeats
-            // the key.
+            // An oversized reply would end a Pipe and all of its open requests. Only bundles can cause this, because each of their
+            // registers repeats the key.
             if reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
                 return Ok(reply);
             }
@@ -120,7 +120,7 @@ impl Edge {
         options: Option<v1::RequestOptions>,
         within: Option<Duration>,
     ) -> Result<Options, Failure> {
-        // A keyspace's default may be one that ranges do not have: then the best that they have.
+        // Scans do not support level strong, so that default falls back to the strongest supported level.
         let default = match target.default_level {
             Level::Strong => Level::Session,
             level => level,

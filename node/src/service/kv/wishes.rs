@@ -20,27 +20,27 @@ use crate::failure::Failure;
 use crate::service::Edge;
 use crate::wire::{self, Options, Wish};
 
-/// Which wish was granted.
+/// The preference that was met.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Granted {
     rank: usize,
-    /// Why each one before it was not.
+    /// The error reason for each higher-ranked preference.
     missed: Vec<&'static str>,
 }
 
-/// An answered read.
+/// A completed read.
 #[derive(Clone, Debug)]
 pub(crate) struct ServedRead {
     pub(crate) reply: Reply,
-    /// The level that it reached, as clients name it.
+    /// The level that the read achieved, as it is reported to clients.
     level: v1::Level,
     granted: Option<Granted>,
 }
 
 impl ServedRead {
-    /// Adds another read of the same request: together they are worth what the worse one is.
+    /// Adds another read of the same request. The combined guarantee is the weaker of the two.
     pub(crate) fn join(&mut self, other: &ServedRead) {
-        // They were asked side by side: the longest way counts, not the sum.
+        // The reads ran concurrently, so the maximum counts and not the sum.
         let trips = &mut self.reply.receipt.wan_round_trips;
         *trips = (*trips).max(other.reply.receipt.wan_round_trips);
         self.reply.join(&other.reply);
@@ -51,18 +51,18 @@ impl ServedRead {
     }
 }
 
-/// How far a wish is.
+/// The state of the read for one preference.
 enum WishState {
-    /// Its turn has not come.
+    /// The read has not started yet.
     Later,
     Asked,
-    /// Its answer, and when that came.
+    /// The reply, and the time of its arrival.
     Answered(Box<Reply>, Duration),
     Missed(Failure),
 }
 
 impl Edge {
-    /// The header of an answered read.
+    /// The reply header of a completed read.
     pub(super) fn read_header(&self, served: &ServedRead) -> v1::ReplyHeader {
         let mut header = self.header_at(served.level, &served.reply);
         if let (Some(granted), Some(receipt)) = (&served.granted, &mut header.receipt) {
@@ -72,7 +72,7 @@ impl Edge {
         header
     }
 
-    /// Reads a row as the options say.
+    /// Reads a row at the level, or with the preferences, in `options`.
     pub(in crate::service) async fn read(
         &self,
         options: &Options,
@@ -138,7 +138,7 @@ impl Edge {
         }
     }
 
-    /// The answer of the best wish that holds.
+    /// Returns the reply for the highest-ranked preference that was met.
     fn granted(
         &self,
         options: &Options,
@@ -150,7 +150,7 @@ impl Edge {
             match lane {
                 WishState::Missed(failure) => missed.push(failure.reason),
                 WishState::Answered(mut reply, at) => {
-                    // It may have been kept while a better one was waited for.
+                    // The reply may have aged while the node waited for a higher-ranked preference.
                     let kept = self.driver.monotonic().saturating_sub(at);
                     if reply.level != Level::Strong {
                         reply.receipt.staleness = reply.receipt.staleness.map(|it| it + kept);
@@ -170,7 +170,7 @@ impl Edge {
     }
 }
 
-/// The refusal of a read none of whose wishes holds: that of the last one, which asked for the least.
+/// The error of a read that met none of its preferences. It is based on the error of the last and least demanding preference.
 fn none_granted(lanes: Vec<WishState>) -> Failure {
     let failures: Vec<Failure> = lanes
         .into_iter()
@@ -195,7 +195,7 @@ fn none_granted(lanes: Vec<WishState>) -> Failure {
     }
 }
 
-/// How long a majority of these regions takes to answer; `None` when that is not measured.
+/// The round-trip time to a majority of these regions, or `None` if it has not been measured.
 fn quorum_time(status: &Status, regions: &[RegionId]) -> Option<Duration> {
     nearest_majority(regions, |region| {
         if region == status.region {
@@ -216,7 +216,7 @@ fn nearest_majority(
     majority_time(&times, regions.len())
 }
 
-/// Whether a strong wish can not hold: it takes one round trip at least.
+/// Returns an error if a strong preference cannot be met, because its time limit is shorter than one round trip to a quorum.
 fn too_far(wish: &Wish, quorum: Option<Duration>) -> Option<Failure> {
     let (within, quorum) = (wish.within?, quorum?);
     let far = wish.level == Level::Strong && quorum > within;
@@ -229,7 +229,7 @@ mod tests {
 
     const REGIONS: [RegionId; 3] = [RegionId(0), RegionId(1), RegionId(2)];
 
-    /// The round trip to the nearest majority, where these are measured.
+    /// The round-trip time to the nearest majority, given these measurements.
     fn nearest(measured: [Option<u64>; 3]) -> Option<Duration> {
         let time = |region: RegionId| measured[usize::from(region.0)].map(Duration::from_millis);
         nearest_majority(&REGIONS, time)

@@ -10,8 +10,8 @@ use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
 use crate::residency::barred_by;
 use crate::service::Edge;
 
-/// Every call that is not one of `Kv`: its path, its name in the audit log and over HTTP, and the verb that it needs at least.
-/// What does not stand here is refused. Calls about a keyspace, and those that may change something, ask once more.
+/// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls
+/// that are not listed are rejected. Calls for a keyspace, and calls that may change something, make a further check.
 #[rustfmt::skip]
 pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Admin/Status", "status", Verb::Status),
@@ -42,11 +42,11 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Security/Erase", "erase", Verb::Erase),
 ];
 
-/// It lets a node in by its certificate, which no topology names yet: so the call looks at the table itself.
+/// This call admits a node by its certificate before any topology includes that node, so its handler consults the table itself.
 pub(crate) const JOIN: &str = "/hansa.v1.Cluster/Join";
 
 impl Edge {
-    /// Who has shown this. A node that is about to learn the rules does not refuse for want of them.
+    /// Identifies the caller from its credentials. A node that is about to learn the access rules waits briefly for them.
     pub(crate) async fn identify(&self, shown: &Credentials) -> Asker {
         let asker = self.access().identify(shown, self.driver.now());
         let comes_soon =
@@ -67,7 +67,7 @@ impl Edge {
         self.access().version() > Some(0)
     }
 
-    /// Lets a call of [`CALLS`] in, by its name.
+    /// Authorizes the call of [`CALLS`] with this name.
     pub(crate) async fn admit(&self, shown: &Credentials, name: &str) -> Result<Asker, Failure> {
         let asker = self.identify(shown).await;
         let Some((_, name, verb)) = CALLS.iter().find(|(_, known, _)| *known == name) else {
@@ -82,7 +82,7 @@ impl Edge {
         Ok(asker)
     }
 
-    /// Whether somebody may do this, and here.
+    /// Checks that the caller has the permission, and that residency allows the access in this region and the caller's.
     pub(in crate::service) fn permit(&self, asker: &Asker, need: Need<'_>) -> Result<(), Failure> {
         let names = &self.names();
         asker.check(names, need)?;
@@ -103,7 +103,7 @@ impl Edge {
         }
     }
 
-    /// The same for an operator's call, whose refusal nobody else counts.
+    /// Like `permit`, but also counts a rejection in the audit log. Nothing else counts the rejections of operator calls.
     pub(in crate::service) fn require(
         &self,
         asker: &Asker,
@@ -115,7 +115,7 @@ impl Edge {
             .inspect_err(|it| self.count(asker, did, keyspace, it.reason))
     }
 
-    /// Whether a list for operators may name a row: only to who could get it.
+    /// Whether a report for operators may name a row. The caller must be allowed to get the row.
     pub(in crate::service) fn shows(&self, asker: &Asker, keyspace: &str, key: &[u8]) -> bool {
         let names = self.names();
         let known = names.keyspace(keyspace);

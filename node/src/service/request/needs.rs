@@ -12,8 +12,8 @@ use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
-/// Shows `each` all that a request needs, and at least one thing. `level` is the word for the level that it asks for.
-/// Keys and wishes beyond their bounds are not looked at: such a request is refused anyway.
+/// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. Keys and preferences
+/// beyond their limits are ignored, because such a request is rejected anyway.
 pub(super) fn each_need<E>(
     names: &Names,
     id: Option<KeyspaceId>,
@@ -23,7 +23,7 @@ pub(super) fn each_need<E>(
     mut each: impl FnMut(Need<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let needs = |verb, key: &[u8]| {
-        // All others were handed to their part before.
+        // All other requests have already been routed to their part.
         let part = |id| {
             if matches!(body, Ask::BatchGet(_) | Ask::Overlap(_)) {
                 names.part_for(id, key)
@@ -36,7 +36,7 @@ pub(super) fn each_need<E>(
             "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
             "session" => Some(GrantLevel::Session),
             "strong" => Some(GrantLevel::Strong),
-            // Its wishes say it, or it is refused later.
+            // Either the preferences give the levels, or the request is rejected later.
             _ => None,
         };
         each(Need { verb, rows, level })?;
@@ -62,7 +62,7 @@ pub(super) fn each_need<E>(
     each_verb(body, needs)
 }
 
-/// What a request does, and to which partition keys or beginnings of them.
+/// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.
 fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>) -> Result<(), E> {
     match body {
         Ask::Get(it) => needs(Verb::Get, &it.key),
@@ -82,7 +82,7 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Pull(_) | Ask::Ack(_) => needs(Verb::Scan, b""),
         Ask::Consumers(it) => match it.action {
             None => needs(Verb::Status, b""),
-            // And to operate, where it is not there yet.
+            // The handler also requires `operate` if the consumer does not exist yet.
             Some(Action::Create(_)) => needs(Verb::Scan, b""),
             Some(_) => needs(Verb::Operate, b""),
         },
@@ -90,7 +90,7 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
             needs(Verb::Overlap, &it.key)?;
             needs(Verb::Overlap, &it.other_key)
         }
-        // A condition that fails tells what is there.
+        // A failed condition reveals the current value.
         Ask::CompareAndSet(it) => {
             needs(Verb::Get, &it.key)?;
             needs(

@@ -12,11 +12,11 @@ use hansa_proto::v1::pipe_request::Body as Ask;
 use crate::failure::Failure;
 use crate::settings::Names;
 
-/// The first byte of such a token; the part's number and its own token follow. If the scan has a limit, the number of
-/// remaining rows (u64) is between them. Tokens of one keyspace begin with 1 or 3.
+/// The first byte of a page token that spans parts. The part's number and the part's own token follow. If the scan has a limit, the
+/// number of remaining rows (u64) is between them. Tokens for a single keyspace begin with 1 or 3.
 const TOKEN_VERSION: u8 = 2;
 
-/// Of which of the keyspaces of a scan a page is. There are 256 at most.
+/// Identifies the part of a scan that a page belongs to. There are at most 256 parts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartCursor {
     at: u8,
@@ -25,7 +25,7 @@ pub(crate) struct PartCursor {
     remaining: Option<u64>,
 }
 
-/// The keyspace in which a key lives. A part that is named itself takes its own keys only.
+/// Returns the keyspace or part that stores a key. A request that names a part directly may use only that part's keys.
 pub(in crate::service) fn part_for(
     names: &Names,
     named: KeyspaceId,
@@ -45,7 +45,7 @@ pub(in crate::service) fn part_for(
     }
 }
 
-/// Where keys answer that do not everywhere, and all parts.
+/// Lists all parts, and the keyspaces that only some regions serve, with those regions.
 pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
     let mut homes = Vec::new();
     for (id, it) in names.named_keyspaces() {
@@ -64,13 +64,13 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
     homes
 }
 
-/// Makes a request name its part. A batch and an overlap find that of each key themselves.
+/// Replaces the keyspace in a request with the part that stores its key. Batch reads and overlaps route each key themselves.
 pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
         Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
         Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
         Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
-        // A consumer names its part itself.
+        // A consumer is created for a specific part.
         Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
         Ask::Changes(it) => (&mut it.keyspace, &it.key),
         Ask::Get(it) => (&mut it.keyspace, &it.key),
@@ -91,7 +91,7 @@ pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>,
     Ok(None)
 }
 
-/// A stream is of one keyspace, and leaves out no part without being told to.
+/// Routes a change stream to one keyspace or part. Fails if that would omit other parts, unless the request sets `without_parts`.
 pub(in crate::service) fn route_changes(
     names: &Names,
     request: &mut v1::ChangesRequest,
@@ -161,7 +161,7 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
 }
 
 impl PartCursor {
-    /// Makes a page of one keyspace one of the whole scan.
+    /// Converts a page of one part into a page of the whole scan.
     pub(super) fn go_on(self, page: &mut v1::ScanReply) {
         page.read_permille = (u32::from(self.at) * 1000 + page.read_permille) / self.all as u32;
         let next = usize::from(self.at) + usize::from(page.next_page_token.is_empty());

@@ -93,7 +93,7 @@ impl Edge {
         };
         id.attempt = UNSAID;
         id.first_node = names.node_name(node).to_owned();
-        // That of the options, or the default then as now: see `same_default`.
+        // This is the requested level, or unspecified for the default. `same_default` checks that the default has not changed.
         id.first_level = *level;
         Ok(())
     }

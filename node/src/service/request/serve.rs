@@ -31,20 +31,20 @@ use crate::traces::Traced;
 use crate::wire;
 use crate::wire::request_ids::is_said;
 
-/// How a request came.
+/// The information that the transport provides with a request.
 pub(crate) struct RequestContext<'a> {
-    /// What its asker has shown.
+    /// The caller's credentials.
     pub(crate) shown: &'a Credentials,
-    /// Time that the transport leaves for it.
+    /// The transport's timeout for the request.
     pub(crate) within: TransportTimeout,
-    /// The trace context that came beside it.
+    /// The trace context from the transport's headers.
     pub(crate) traceparent: Option<&'a str>,
-    /// What the batches of its `Pipe` share; `None` where it came by itself.
+    /// The capacity that the batch reads of the request's `Pipe` share, or `None` for a unary or HTTP call.
     pub(crate) batch_capacity: Option<&'a BatchCapacity>,
 }
 
 impl<'a> RequestContext<'a> {
-    /// By itself, over a transport that names no time for it.
+    /// The context of a call that is not on a `Pipe` and has no transport timeout.
     pub(crate) fn alone(
         shown: &'a Credentials,
         traceparent: Option<&'a str>,
@@ -100,7 +100,7 @@ impl Edge {
                     .await;
             }
             let mut reply = match body {
-                // Boxed, or every request would have room for it.
+                // Boxed, so that these calls do not enlarge the future of every request.
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
                     Box::pin(self.call_long(&asker, id, level, body, &asked)).await?
                 }
@@ -117,7 +117,7 @@ impl Edge {
             }
             Ok(reply)
         };
-        // Handed on by value, the future would lie twice in each that wraps it, and all of that be copied for every request.
+        // If passed by value, the future would be stored twice in each wrapping future, and be copied for every request.
         let served = pin!(served);
         let counted = self.counted(
             command,
@@ -133,7 +133,7 @@ impl Edge {
         result
     }
 
-    /// Whether the reply to an update would tell a value to who may not get it.
+    /// Whether the reply to an update must omit the total, because the caller may not read the row.
     fn hides_total(&self, asker: &Asker, id: Option<KeyspaceId>, body: &Ask) -> bool {
         let (Ask::Update(update), Some(id)) = (body, id) else {
             return false;
@@ -142,7 +142,7 @@ impl Edge {
             .is_err()
     }
 
-    /// A call that may take long: what its asker may is looked at once more before it is answered.
+    /// Serves a call that may take a long time. The caller's permissions are checked again before the reply is sent.
     async fn call_long(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -153,7 +153,7 @@ impl Edge {
     ) -> Result<Reply, Failure> {
         let within = asked.within;
         let reply = match body.clone() {
-            // It may have changed something by then.
+            // This call is not checked again, because it may already have changed something.
             Ask::Consumers(it) => {
                 return self
                     .consumers(asker, it, within)
@@ -173,7 +173,7 @@ impl Edge {
         Ok(reply)
     }
 
-    /// A call about a keyspace, whose values may be encrypted.
+    /// Serves a call for a keyspace whose values may be encrypted.
     pub(super) async fn call_in(
         &self,
         id: Option<KeyspaceId>,
@@ -182,13 +182,13 @@ impl Edge {
         room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
         match id.filter(|id| self.encrypts(*id)) {
-            // Boxed, or every request would have room for it.
+            // Boxed, so that it does not enlarge the future of every request.
             Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await,
             None => self.call(body, within, room).await,
         }
     }
 
-    /// A call whose values are under their subjects' keys. Finding those counts against its deadline.
+    /// Serves a call whose values are encrypted per data subject. The time to look up the keys counts against the deadline.
     async fn call_encrypted(
         &self,
         id: KeyspaceId,
@@ -237,7 +237,7 @@ impl Edge {
         })
     }
 
-    /// Runs one client request and counts its outcome. `header` is the trace context that came beside it.
+    /// Runs one client request and counts its outcome. `header` is the trace context from the transport's headers.
     async fn counted(
         &self,
         command: &'static str,
@@ -254,7 +254,7 @@ impl Edge {
             .filter(|it| !it.is_empty());
         let trace = self.requests.traces.context(named.or(header));
         let began = Instant::now();
-        // Counted first: whoever drains the node sees it, or it sees that.
+        // Count the request before the check. A concurrent drain then either sees the request, or the request sees the drain.
         let _serving = Serving::begin(&self.requests.serving);
         let result = match self.takes_clients() {
             Err(closed) if !self.is_awaited(options) => Err(closed),
@@ -263,7 +263,7 @@ impl Edge {
         };
         let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
-        // Of several wishes one was granted.
+        // With several preferences, the reply names the level that was achieved.
         let level = header.map_or(level, |it| word(it.level()));
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
@@ -290,7 +290,7 @@ impl Edge {
         result
     }
 
-    /// Looked at when a request comes, and by those that wait whenever the node closes.
+    /// Fails if the node is stopping or drained. Checked when a request arrives, and by waiting calls whenever that state changes.
     pub(in crate::service) fn takes_clients(&self) -> Result<(), Failure> {
         let closed = [
             (&self.requests.stopping, "stopping"),
@@ -300,8 +300,8 @@ impl Edge {
         closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
     }
 
-    /// A node that has just started has yet to meet the others. Who asks it for a majority waits that long, and is not refused: for
-    /// half the time that it gives at most, which counts.
+    /// Delays a strong request until a node that has just started can reach a quorum, so that the request is not rejected. The wait
+    /// takes at most half of the request's time, and counts against its deadline.
     async fn wait_for_quorum_after_startup(
         &self,
         options: &mut Option<v1::RequestOptions>,
@@ -320,12 +320,12 @@ impl Edge {
         let met =
             async { while !driver.status().strong_available && driver.next_status().await {} };
         let began = Instant::now();
-        // Who waited in vain is told by the core that there is no majority.
+        // After a timeout, the core reports that no quorum is reachable.
         let _ = timeout(most, met).await;
         spend(began.elapsed(), options, within);
     }
 
-    /// Whether a request repeats one that this node took: perhaps nobody else can tell what became of that.
+    /// Whether a request is a retry whose first attempt this node received. No other node may know the outcome of that attempt.
     fn is_awaited(&self, options: Option<&v1::RequestOptions>) -> bool {
         let id = options.and_then(|it| it.request_id.as_ref());
         id.filter(|id| id.attempt > 0 && is_said(id))
@@ -333,7 +333,7 @@ impl Edge {
     }
 }
 
-/// The version that the asker of a get has already.
+/// The etag of the version that the caller of a get already has.
 fn known_etag<'a>(
     body: &Ask,
     options: Option<&'a v1::RequestOptions>,
@@ -349,7 +349,7 @@ fn known_etag<'a>(
     Ok(etag)
 }
 
-/// Takes time that has passed off what a request gives.
+/// Subtracts elapsed time from a request's deadline and transport timeout.
 fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut TransportTimeout) {
     *within = within.map(|it| it.saturating_sub(time));
     if let Some(options) = options.as_mut().filter(|it| it.deadline_ms > 0) {
@@ -360,7 +360,7 @@ fn spend(time: Duration, options: &mut Option<v1::RequestOptions>, within: &mut 
     }
 }
 
-/// A request of a client, for as long as it is under way: it may also end by being dropped.
+/// Counts a client request as in progress until it completes or is dropped.
 struct Serving<'a>(&'a AtomicUsize);
 
 impl Serving<'_> {
@@ -376,13 +376,13 @@ impl Drop for Serving<'_> {
     }
 }
 
-/// Commands that read several rows as they are here: they have no level strong.
+/// Commands that read several rows from the local replicas. They do not support level strong.
 const RANGES: [&str; 3] = ["scan", "members", "overlap"];
 
-/// Commands that do not go by a keyspace's default level.
+/// Commands that ignore a keyspace's default level.
 const STREAMS: [&str; 4] = ["changes", "pull", "ack", "consumers"];
 
-/// The level that a request asks for. It is counted under it where it is refused, else under the one that it reached.
+/// The name of the requested level. The metrics use it for a failed request, and use the achieved level otherwise.
 fn level_name(
     command: &str,
     default: Option<Level>,
@@ -403,7 +403,6 @@ fn level_name(
     }
 }
 
-/// The word for a level.
 fn word(level: v1::Level) -> &'static str {
     match level {
         v1::Level::Eventual => "eventual",
@@ -416,7 +415,7 @@ fn word(level: v1::Level) -> &'static str {
     }
 }
 
-/// What a request is counted under: its command and keyspace.
+/// The command and keyspace that label a request in the metrics.
 fn about(body: &Ask) -> (&'static str, &str) {
     match body {
         Ask::Get(r) => ("get", &r.keyspace),
@@ -440,7 +439,6 @@ fn about(body: &Ask) -> (&'static str, &str) {
     }
 }
 
-/// What a reply is worth.
 fn header_of(reply: &Reply) -> Option<&v1::ReplyHeader> {
     match reply {
         Reply::Get(it) => it.header.as_ref(),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{SLOW_LOG_INTERVAL, SLOW_REQUEST};
 
-/// When the last line was written, and how many slow requests had none since.
+/// The time of the last log line, and the number of slow requests that were not logged since.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog(Mutex<(Option<Instant>, u64)>);
 
-/// What is said of a request.
+/// The logged properties of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FinishedRequest<'a> {
-    /// As the topology names it; `None` where it names none.
+    /// The keyspace's name, or `None` if the topology has no such keyspace.
     pub(crate) keyspace: Option<&'a str>,
     pub(crate) command: &'static str,
     pub(crate) level: &'static str,
@@ -22,7 +22,7 @@ pub(crate) struct FinishedRequest<'a> {
 }
 
 impl SlowLog {
-    /// Logs a request if it was slow and a line may be written.
+    /// Logs a request if it was slow and the rate limit allows it.
     pub(in crate::service) fn note(&self, request: FinishedRequest<'_>) {
         if request.took < SLOW_REQUEST {
             return;
@@ -38,7 +38,7 @@ impl SlowLog {
             took,
         } = request;
         let keyspace = keyspace.unwrap_or("unknown");
-        // In JSON `level` is how bad it is.
+        // In JSON logs, the field `level` is the severity.
         let consistency = level;
         tracing::warn!(
             keyspace,
@@ -51,9 +51,10 @@ impl SlowLog {
         );
     }
 
-    /// How many slow requests were not logged since the last line, if there may be one now; else this is one more of them.
+    /// If a line may be logged now, returns the number of slow requests that were skipped since the last line. Otherwise counts
+    /// this request as skipped.
     fn may_say(&self, now: Instant) -> Option<u64> {
-        // A panic elsewhere leaves a whole pair.
+        // The pair stays consistent even if another thread panicked.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, unsaid) = &mut *state;
         if last.is_some_and(|last| now.saturating_duration_since(last) < SLOW_LOG_INTERVAL) {

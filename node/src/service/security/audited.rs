@@ -17,14 +17,14 @@ use crate::limits::{AUDIT_INTERVAL, WITNESS_INTERVAL};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 
-/// `ok`, or the reason of a refusal.
+/// Returns `ok`, or the reason of the error.
 pub(crate) fn outcome<T>(result: &Result<T, Failure>) -> &'static str {
     result
         .as_ref()
         .map_or_else(|failure| failure.reason, |_| "ok")
 }
 
-/// Tells the outcome of a request once, also when its caller hangs up: a write may be applied all the same.
+/// Reports the outcome of a request exactly once, even if the caller disconnects. A write may still be applied in that case.
 pub(crate) struct OutcomeGuard<F: Fn(&'static str)> {
     tell: F,
     outcome: &'static str,
@@ -65,7 +65,7 @@ fn call(
 }
 
 impl Edge {
-    /// Counts a call.
+    /// Counts a call for the audit log.
     pub(crate) fn count(
         &self,
         asker: &Asker,
@@ -78,8 +78,8 @@ impl Edge {
         }
     }
 
-    /// Does an operator's work between two durable lines. So nothing is done that the log does not have, also when the node ends
-    /// in the middle or the caller hangs up. `about` is no client's own text.
+    /// Runs an operator's action between two durable audit lines. The log therefore records every action, even if the node stops
+    /// midway or the caller disconnects. `about` must not contain text that a client chose.
     pub(in crate::service) async fn recorded<T>(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -127,7 +127,7 @@ impl Edge {
         })
     }
 
-    /// Writes what was counted and what has changed, again and again, until the future is dropped.
+    /// Periodically writes the call counts and the changed facts to the audit log, until the future is dropped.
     pub(in crate::service) async fn keep_audit(self: Arc<Edge>) {
         let (mut written, mut witnessed) = (Vec::new(), Instant::now());
         while self.security.audit.is_some() {
@@ -140,7 +140,7 @@ impl Edge {
                 witnessed = Instant::now();
                 events.extend(self.witnessed());
             }
-            // A failure is logged and counted, and all is said again.
+            // A failure is logged and counted, and the facts are written again in the next round.
             if self.write_audit(events).await.is_ok() {
                 written = facts;
             }
@@ -148,15 +148,15 @@ impl Edge {
         }
     }
 
-    /// The last lines of a start.
+    /// Writes the last audit lines before the node stops.
     pub(crate) async fn finish_audit(self: &Arc<Edge>) {
         let mut events = self.witnessed();
         events.push(Event::new("stop", None));
-        // As above.
+        // A failure is logged and counted.
         let _ = self.write_audit(events).await;
     }
 
-    /// What has a line whenever it changes.
+    /// The facts that get an audit line whenever they change.
     fn facts(&self) -> Vec<(&'static str, String)> {
         let refused = Some(self.border().refused()).filter(|it| *it > 0);
         let identity = self
@@ -199,7 +199,8 @@ impl Edge {
             .collect()
     }
 
-    /// Where the logs end of the other nodes of this region, and of those that are alone in theirs: a hash tells nothing.
+    /// Records the heads of the audit logs of the other nodes in this region, and of nodes that are alone in their region. A head
+    /// may leave its region, because a hash reveals nothing.
     fn witnessed(&self) -> Vec<Event> {
         let names = self.names();
         let regions = names.topology().regions.iter();
@@ -236,7 +237,8 @@ impl Edge {
             return Err(refused);
         }
         if request.file == 0 {
-            // What was counted up to now belongs into it. A full disk keeps nobody from reading.
+            // Flush the pending counts, so that the reply includes them. Ignore errors, so that a full disk does not prevent
+            // reading.
             let _ = self.write_audit(Vec::new()).await;
         }
         let from = (request.file, request.offset_bytes);

@@ -18,7 +18,7 @@ use crate::limits::{DEFAULT_LEVEL_ROUNDS, DEFAULT_LEVELS_INTERVAL, DEFAULT_LEVEL
 use crate::service::Edge;
 use crate::wire;
 
-/// One of them. Its default is version 0, before the first change.
+/// A versioned cluster-wide setting. Its default value is version 0, the state before the first change.
 pub(crate) trait Document: Clone + Default + Send + Sync + 'static {
     /// The register's key.
     const KEY: &str;
@@ -29,23 +29,23 @@ pub(crate) trait Document: Clone + Default + Send + Sync + 'static {
 
     fn encode(&self) -> Bytes;
 
-    /// The version that a node applies.
+    /// The version that is in effect on the node.
     fn applied(edge: &Edge) -> u64;
 
-    /// The whole of that one. May wait for the disk.
+    /// The document that is in effect on the node. May block on the disk.
     fn known(edge: &Edge) -> Self;
 
-    /// Has a node apply it, unless it knows a newer one, and keep it on its disk.
+    /// Applies this document and saves it to disk, unless the node has a newer version.
     fn take(&self, edge: &Edge) -> io::Result<()>;
 
-    /// Whether a node takes it on the word of one replica.
+    /// Whether the node may apply this document after reading it from a single replica.
     fn is_believed(&self, _: &Edge) -> bool {
         true
     }
 }
 
 impl Edge {
-    /// Looks again and again for a newer version, until the future is dropped.
+    /// Polls for a newer version until the future is dropped.
     pub(in crate::service) async fn keep_document<D: Document>(self: Arc<Edge>) {
         let mut ticks = interval(DEFAULT_LEVELS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -56,7 +56,7 @@ impl Edge {
                 .document::<D>(Level::Eventual, DEFAULT_LEVELS_INTERVAL)
                 .await
             {
-                // As a rule a change that is on its way to where this was read.
+                // Usually the latest change has not yet reached the replica that was read.
                 Ok((found, _)) if found.version() < D::applied(&self) => {
                     older += 1;
                     match older % DEFAULT_LEVELS_OLDER {
@@ -73,7 +73,7 @@ impl Edge {
                 }
                 Err(failure) => Err(failure),
             };
-            // Whoever holds it may be away. What is wrong with it is told once.
+            // The replicas of the register may be down. Each error is logged only once.
             if let Err(Failure { message, .. }) = looked
                 && last.as_ref() != Some(&message)
             {
@@ -87,12 +87,12 @@ impl Edge {
         }
     }
 
-    /// The register may have gone with the disks of all that held it: then it gets back what this node knows.
+    /// Restores the register from this node's copy, in case all replicas of the register lost their disks.
     pub(crate) async fn write_back<D: Document>(self: &Arc<Edge>) -> Result<(), Failure> {
         self.change_document::<D>(Ok).await.map(drop)
     }
 
-    /// Replaces the newest version by what `change` makes of it. Other nodes apply that a moment later.
+    /// Replaces the newest version with the result of `change`. Other nodes apply the result shortly afterwards.
     pub(in crate::service) async fn change_document<D: Document>(
         self: &Arc<Edge>,
         change: impl Fn(D) -> Result<D, Failure>,
@@ -101,7 +101,7 @@ impl Edge {
         for _ in 0..DEFAULT_LEVEL_ROUNDS {
             let (found, expect) = self.document::<D>(Level::Strong, within).await?;
             let stored = found.version();
-            // Nodes take nothing older than what they know.
+            // Start from the newer of the two versions, because nodes ignore a version that is older than their own.
             let next = change(match D::applied(self) > stored {
                 true => self.blocking(D::known).await?,
                 false => found,
@@ -112,7 +112,7 @@ impl Edge {
                     .ask(plain(write, Level::Strong, 0, self.after(within)))
                     .await
                 {
-                    // Somebody else changed something meanwhile.
+                    // Another request changed the document concurrently.
                     Err(failure) if failure.is(Reason::ConditionFailed) => continue,
                     written => drop(written?),
                 }
@@ -127,7 +127,7 @@ impl Edge {
         Err(Failure::refused(Reason::Overloaded, message))
     }
 
-    /// What the register holds, and what a change must find.
+    /// Reads the document. Also returns the condition for a compare-and-set that replaces it.
     pub(crate) async fn document<D: Document>(
         &self,
         level: Level,
@@ -149,7 +149,7 @@ impl Edge {
         }
     }
 
-    /// Applies it; `false` when the disk did not take it, which is tried again with the next look.
+    /// Applies a document. Returns `false` if it could not be saved to disk, which the next poll retries.
     pub(in crate::service) async fn take_over<D: Document>(self: &Arc<Edge>, document: D) -> bool {
         let taken = self.blocking(move |edge| document.take(edge)).await;
         if let Ok(Err(error)) = &taken {

@@ -24,7 +24,7 @@ use crate::service::Edge;
 use crate::subjects::{ADDED_BYTES, SubjectKey, is_encrypted};
 use crate::wire;
 
-/// A row of a subject: its keyspace or the whole of that, its partition key and its sort key.
+/// Identifies a subject's row: the keyspace or part, the partition key and the sort key.
 pub(crate) type SubjectRow<'a> = (KeyspaceId, &'a [u8], &'a [u8]);
 
 /// The subject of a write, and all values in it with their sort keys.
@@ -70,7 +70,7 @@ fn values(body: &mut Ask) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)> {
     }
 }
 
-/// Decrypts what a row holds, in each of the messages that say so; whether anything is left.
+/// Decrypts the content of a row, for any message type that has such content. Evaluates to whether any content remains.
 macro_rules! decrypt_row {
     ($edge:expr, $message:ident, $row:expr, $name:expr, $deadline:expr) => {{
         use v1::$message::Content;
@@ -241,7 +241,7 @@ impl Edge {
         Ok(())
     }
 
-    /// A version whose subject is erased says that the row holds nothing.
+    /// Decrypts a change. If its subject was erased, the change becomes a deletion.
     async fn decrypt_change(
         &self,
         id: KeyspaceId,
@@ -278,7 +278,7 @@ impl Edge {
         Ok(())
     }
 
-    /// Those of a row's stored values that are not erased, as they were written.
+    /// Decrypts the stored values of a row, and omits those that were erased.
     pub(in crate::service) async fn decrypt(
         &self,
         (id, subject, sort): SubjectRow<'_>,
@@ -371,8 +371,8 @@ impl Edge {
         }
     }
 
-    /// Whether another cluster's row of a subject's key is to be merged in. A key that is here stays: it is in no backup, and
-    /// values would be lost with it.
+    /// Whether to merge a subject's key from another cluster. An existing key is never replaced: it is not in any backup, so the
+    /// values that it encrypts would be lost.
     pub(in crate::service) async fn takes_key(
         &self,
         row: &Row,
@@ -389,7 +389,7 @@ impl Edge {
         }
     }
 
-    /// A key as this region knows it.
+    /// Returns a subject's key from the cache or from an eventual read.
     async fn local_key(
         &self,
         row: &Row,

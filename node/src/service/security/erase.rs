@@ -71,7 +71,7 @@ impl Edge {
         Ok(reply)
     }
 
-    /// The keyspaces and parts in which a subject's values are under its key.
+    /// The keyspaces and parts in which the keyspace `keys` encrypts this subject's values.
     fn encrypted_by(&self, keys: KeyspaceId, subject: &[u8]) -> Vec<String> {
         let names = self.names();
         let all = names.named_keyspaces();
@@ -81,12 +81,12 @@ impl Edge {
         own.map(|(_, it)| it.name.clone()).collect()
     }
 
-    /// Returns when reads here show the row as a majority has it. A strong read leaves what it found in its coordinator's own copy,
-    /// durably, before it is answered; that is not taken on trust.
+    /// Ensures that local reads return the same row as a majority. A strong read stores its result durably in the coordinator's
+    /// replica before it replies, but this function verifies that.
     async fn catch_up(&self, row: Row, deadline: Duration) -> Result<(), Failure> {
         let read = |level| -> Request { plain(Command::Get(row.clone()), level, 0, deadline) };
         let decided = self.ask(read(Level::Strong)).await?.answer;
-        // A node without a copy asks those that have one, which confirm for themselves.
+        // A node without a replica reads from the replicas, and each of them confirms separately.
         if !self.holds(row.shard()) {
             return Ok(());
         }
@@ -126,7 +126,8 @@ impl Edge {
         let page = self.scan_stored(scan, within).await?;
         (reply.rows_deleted, reply.next_page_token) =
             (page.rows.len() as u32, page.next_page_token);
-        // Not strong where it need not be: that would beat the first writes after the erasure, in regions that have not seen it.
+        // Avoid a strong delete if possible. It would override new writes after the erasure in regions that have not seen the
+        // delete.
         let level = match self.target(&request.keyspace)?.is_strong_only() {
             true => v1::Level::Strong,
             false => v1::Level::Eventual,

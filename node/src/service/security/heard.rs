@@ -8,20 +8,20 @@ use hansa_proto::v1::PeerKnown;
 
 use crate::service::Edge;
 
-/// Digits of a SHA-256.
+/// The number of hexadecimal digits in a SHA-256 hash.
 const HASH_DIGITS: usize = 64;
 
-/// What each peer said last.
+/// The latest report of each peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerKnown>>);
 
 impl PeerReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
-        // A panic elsewhere leaves whole entries.
+        // The entries stay consistent even if another thread panicked.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A peer has greeted: it may run another version now, or with other settings.
+    /// Resets a peer's report after a handshake, because the peer may now run another version or have other settings.
     pub(crate) fn greeted(&self, peer: NodeId) {
         self.lock()
             .entry(peer)
@@ -38,7 +38,7 @@ impl PeerReports {
         self.lock().get(&peer).cloned()
     }
 
-    /// The newest version of the access rules that any applies.
+    /// The newest version of the access rules that any peer has reported.
     pub(super) fn newest_rules(&self) -> u64 {
         self.lock()
             .values()
@@ -49,7 +49,7 @@ impl PeerReports {
 }
 
 impl Edge {
-    /// What this node tells.
+    /// This node's report.
     pub(crate) fn known(&self) -> PeerKnown {
         let head = self
             .security

@@ -43,7 +43,7 @@ impl Document for Rules {
         edge.security.access.take(self)
     }
 
-    /// A replica on a new disk may hold none, or old ones: who has nothing to compare them with asks a majority.
+    /// A replica with a new disk may have no rules or outdated rules. A node without rules to compare must read from a majority.
     fn is_believed(&self, edge: &Edge) -> bool {
         self.version > 0 && !edge.misses_rules()
     }
@@ -57,14 +57,14 @@ fn reply(rules: &Rules) -> v1::AccessReply {
 }
 
 impl Edge {
-    /// Whether users are refused because the rules are not known.
+    /// Whether the node rejects users because it does not know the access rules.
     pub(in crate::service) fn misses_rules(&self) -> bool {
         self.security
             .access
             .are_missed(self.security.safeguards.certs.is_some())
     }
 
-    /// Asks a majority whenever users depend on that, until the future is dropped.
+    /// Reads the rules from a majority whenever they are missing or need confirmation, until the future is dropped.
     pub(in crate::service) async fn keep_rules_confirmed(self: Arc<Edge>) {
         loop {
             let is_wanted = self.misses_rules()
@@ -82,14 +82,14 @@ impl Edge {
         }
     }
 
-    /// Applies the newest rules that there are, durably. The staleness of a read here would not do: it grows while any one region
-    /// is away.
+    /// Reads the newest rules from a majority, applies them and saves them to disk. The staleness of a local read cannot replace
+    /// this, because it grows while any one region is unreachable.
     async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
         let began = self.driver.monotonic();
         let (found, _) = self
             .document::<Rules>(Level::Strong, wire::budget(0, None)?)
             .await?;
-        // The register may have gone with the disks of all that held it. Who knows better writes it back.
+        // All replicas of the register may have lost their disks. A node with newer rules will write them back.
         if self.misses_rules() && found.version < self.security.heard.newest_rules() {
             return Err(Denial::Unknown.into());
         }
@@ -171,8 +171,8 @@ impl Edge {
         }
     }
 
-    /// The first rules need the word of every node that it knows rules and speaks no plain text with other machines: any other
-    /// would be an open door.
+    /// Before the first rules are applied, every node must confirm that it supports rules and has no plaintext connections with
+    /// other machines. Any other node would let callers bypass the rules.
     fn all_closed(&self) -> Result<(), Failure> {
         let names = self.names();
         let is_closed = |node| match node == self.node {

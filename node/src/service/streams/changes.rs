@@ -41,14 +41,14 @@ use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
 use crate::wire::ServedPage;
 
-/// What the calls for changes of one node share.
+/// The state that all change stream calls on one node share.
 pub(crate) struct ChangeStreams {
     feeds: Feeds,
     neighbours: gather::Neighbours,
     calls: Semaphore,
-    /// Of those that read the store themselves.
+    /// Limits the calls that read from the store concurrently.
     reads: Arc<Semaphore>,
-    /// Rung when the node takes no more clients.
+    /// Notified when the node stops accepting clients.
     pub(crate) closing: Notify,
 }
 
@@ -64,7 +64,7 @@ impl Default for ChangeStreams {
     }
 }
 
-/// Where a call begins.
+/// The position at which a call starts to read.
 #[derive(Clone)]
 enum Start {
     Now,
@@ -73,28 +73,28 @@ enum Start {
     Cursor(Cursor),
 }
 
-/// What a call wants.
+/// A validated request for changes.
 #[derive(Clone)]
 struct ChangesQuery {
     start: Start,
     filter: Filter,
-    /// A row of the only partition key that is followed.
+    /// If the request follows a single partition key, a row with that key.
     key: Option<Row>,
     current_only: bool,
-    /// Whether the changes are wanted as they were logged.
+    /// Whether to return the changes as they were logged.
     is_log: bool,
-    /// Until when it waits for a change; for this node to have what the cursor names; for anything.
+    /// The time limits for waiting for a change, for this node to catch up with the cursor, and for the whole call.
     waits_until: Instant,
     covered_by: Instant,
     deadline: Instant,
 }
 
-/// What came of one look at the feed.
+/// The result of one read of the feed.
 enum FeedRead {
     Page(Page, Arc<Tip>),
-    /// This node lacks something that the cursor names.
+    /// This node has not caught up with the cursor yet.
     Behind(Cursor, Arc<Tip>),
-    /// There is no tip to begin at yet; these nodes hold it up.
+    /// There is no tip to start from yet, because the node is waiting for these nodes.
     NoTip(Vec<NodeId>),
 }
 
@@ -106,7 +106,7 @@ impl Edge {
     ) -> Result<v1::ChangesReply, Failure> {
         let (asked, wanted) = self.changes_wanted(&request, within)?;
         let served = match self.read_here(&asked, wanted.clone()).await {
-            // Boxed, or every call that waits would have room for it.
+            // Boxed, so that it does not enlarge the future of every waiting call.
             Err(failure) if is_specific_to_node(&failure) => {
                 Box::pin(self.gather(&request, &asked, &wanted, failure)).await
             }
@@ -163,14 +163,14 @@ impl Edge {
         }
     }
 
-    /// The first page that has something to say, or an empty one when the wait is over.
+    /// Returns the first page that has something to report, or an empty page when the wait is over.
     async fn next_page(
         &self,
         feed: &Arc<Feed>,
         wanted: &mut ChangesQuery,
     ) -> Result<(Page, Arc<Tip>), Failure> {
         loop {
-            // Made before the look, so that nothing rings unheard.
+            // Subscribe before reading, so that no notification is missed.
             let (moved, changed) = (
                 feed.moved.notified(),
                 feed.bell(wanted.key.as_ref()).notified(),
@@ -208,7 +208,8 @@ impl Edge {
         }
     }
 
-    /// A row as a strong read shows it, and a cursor behind the entry that carries that version: so no older one follows.
+    /// Returns the result of a strong read of a row, and a cursor after the log entry of that version, so that no older version
+    /// follows.
     async fn strong_row(
         &self,
         feed: &Arc<Feed>,
@@ -225,7 +226,7 @@ impl Edge {
             let moved = feed.moved.notified();
             wanted.start = Start::Cursor(page.cursor);
             (page, tip) = self.next_page(feed, wanted).await?;
-            // Etags compare as their versions do.
+            // Etags sort in the order of their versions.
             let newer = page.changes.drain(..).filter(|it| it.row == *row);
             shown = newer.chain(shown).max_by(|a, b| a.etag.cmp(&b.etag));
             if page.cursor.has_told(&read.context) {
@@ -266,7 +267,7 @@ impl Edge {
             self.check_strong_stream(resolved, filter)?;
         }
         let cursor = match &wanted.start {
-            // From a time that is not known, all history would be told.
+            // Starting before the stable time is known would deliver the whole history.
             Start::Now | Start::Rows | Start::Time(_)
                 if resolved.is_stable && resolved.times.is_empty() =>
             {
@@ -295,7 +296,7 @@ impl Edge {
         Ok(FeedRead::Page(page, tip))
     }
 
-    /// Converts the refusal of a whole feed, and names the keyspace if it is lost.
+    /// Converts the error of a whole feed, and names the keyspace if it is lost.
     fn stream_failure(&self, filter: &Filter, refusal: Refusal) -> Failure {
         let refusal = match filter.shards.first() {
             Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),
@@ -378,7 +379,8 @@ impl Start {
         }
     }
 
-    /// Whether its page is one of rows: the reader is told at once that it was the last, also where it is empty.
+    /// Whether the page lists existing rows. Such a page is returned at once even if it is empty, so that the reader learns that
+    /// the listing has ended.
     fn reads_rows(&self) -> bool {
         matches!(self, Start::Rows) || self.cursor().is_some_and(|it| it.place.is_some())
     }
@@ -387,7 +389,7 @@ impl Start {
 impl ChangesQuery {
     fn new(start: Start, filter: Filter, wait: Duration, budget: Duration) -> ChangesQuery {
         let now = Instant::now();
-        // What is found at the end of a wait has to be read and decrypted yet.
+        // Reserve time to read and decrypt the changes that arrive at the end of the wait.
         let most = budget - budget / 8;
         ChangesQuery {
             start,

@@ -84,7 +84,8 @@ impl Edge {
         })
     }
 
-    /// Who only repeats what is there changes nothing, and needs no more rights than to pull.
+    /// Creates a consumer. Repeating the definition of an existing consumer changes nothing, and requires only the permission to
+    /// pull.
     async fn create(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -126,7 +127,7 @@ impl Edge {
         }
     }
 
-    /// With its defaults filled in.
+    /// Validates a consumer's definition and fills in its defaults.
     fn checked(&self, spec: &v1::ConsumerSpec) -> Result<Spec, Failure> {
         let source = self.target(&spec.keyspace)?;
         let most = CONSUMER_SLICES_MAX.min(source.policy.shards.into());
@@ -164,7 +165,7 @@ impl Edge {
         Ok(checked)
     }
 
-    /// Where all slices begin, if changes can be read from there.
+    /// Returns the start position of all slices, after checking that changes can be read from there.
     async fn first_place(
         &self,
         spec: &Spec,
@@ -176,7 +177,7 @@ impl Edge {
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
         let with_rows = from == Some(&Asked::Rows(true));
         let refused = match with_rows {
-            // While rows are read a cursor holds a key, and consumers are stored in other regions, too.
+            // A cursor contains a key while it lists rows, and consumers are also stored in other regions.
             true if is_restricted => Some(
                 "a consumer of a restricted keyspace cannot start with the existing rows, \
                  because its saved position would store keys outside the allowed regions",
@@ -207,7 +208,7 @@ impl Edge {
         Ok(time.unwrap_or(ResumePoint::Cursor(cursor)))
     }
 
-    /// Rewinds, retries or deletes; what is left of it.
+    /// Rewinds, retries or deletes a consumer. Returns its new state, or `None` after a deletion.
     async fn alter(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -256,7 +257,7 @@ impl Edge {
         self.recorded(asker, did, None, name.clone(), work).await
     }
 
-    /// By a strong read; with what a change of it must find.
+    /// Reads a consumer at level strong. Also returns the condition for a compare-and-set that replaces it.
     async fn consumer(
         &self,
         name: &str,
@@ -278,7 +279,7 @@ impl Edge {
         found.map(|it| it.0).ok_or_else(Failure::unknown_consumer)
     }
 
-    /// `false` where somebody else has changed it meanwhile.
+    /// Writes or deletes a consumer. Returns `false` if it was changed concurrently.
     async fn store_consumer(
         &self,
         name: &str,
@@ -293,7 +294,7 @@ impl Edge {
         }
     }
 
-    /// As this region knows them, by name.
+    /// Lists all consumers by name, with an eventual read.
     async fn all_consumers(&self, deadline: Duration) -> Result<Vec<(String, Stored)>, Failure> {
         let consumer = |(sort, value): (Bytes, Bytes)| {
             let name = String::from_utf8_lossy(&sort).into_owned();
@@ -368,7 +369,7 @@ impl Edge {
     }
 }
 
-/// Names stand in metrics, logs and the keys of dead letters as they are.
+/// Validates a consumer's name and returns its row. Names appear unescaped in metrics, logs and the keys of dead letters.
 fn row(name: &str) -> Result<Row, Failure> {
     let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-_.".contains(&it);
     if !(1..=CONSUMER_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {

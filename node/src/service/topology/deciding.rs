@@ -13,7 +13,7 @@ use crate::limits::APPLY_WITHIN;
 use crate::service::Edge;
 use crate::settings::Names;
 
-/// Nothing else is proposed at this node while it is held.
+/// The exclusive right to propose configuration changes on this node.
 pub(crate) struct ChangeTurn<'a> {
     edge: &'a Edge,
     versions: watch::Receiver<Option<Arc<Configuration>>>,
@@ -22,12 +22,13 @@ pub(crate) struct ChangeTurn<'a> {
 }
 
 impl ChangeTurn<'_> {
-    /// The version that the node goes by.
+    /// The version that is in effect on the node.
     pub(crate) fn newest(&self) -> Option<Arc<Configuration>> {
         self.edge.configuration()
     }
 
-    /// Proposes a change of this version, and returns when the node goes by a later one, which may have another change.
+    /// Proposes a change to version `after`, and returns when a later version is in effect. That version may contain another
+    /// change.
     pub(super) async fn propose(&mut self, after: u64, change: Change) -> Result<(), Failure> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.edge.driver.propose(Proposal {
@@ -38,7 +39,7 @@ impl ChangeTurn<'_> {
         self.version_after(after).await
     }
 
-    /// Returns when the node goes by a later version than this.
+    /// Returns when a version later than `version` is in effect on the node.
     pub(super) async fn version_after(&mut self, version: u64) -> Result<(), Failure> {
         let is_later = |it: &Option<Arc<Configuration>>| it.iter().any(|it| it.version > version);
         match timeout_at(self.deadline, self.versions.wait_for(is_later)).await {
@@ -52,18 +53,18 @@ impl ChangeTurn<'_> {
 }
 
 impl Edge {
-    /// The newest version that this node goes by; `None` before the first.
+    /// The version that is in effect on this node, or `None` before the first version.
     pub(crate) fn configuration(&self) -> Option<Arc<Configuration>> {
         self.topology.configuration.borrow().clone()
     }
 
-    /// Goes by a newer version, whose names are in force already.
+    /// Applies a newer version, whose topology has already been published.
     pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
         self.take_decided_levels(&newest).await;
         self.topology.configuration.send_replace(Some(newest));
     }
 
-    /// Waits for the changes that this node was asked for before.
+    /// Waits until the changes that this node received earlier have finished.
     pub(super) async fn turn_to_change(&self) -> Result<ChangeTurn<'_>, Failure> {
         let deadline = Instant::now() + APPLY_WITHIN;
         let busy = |_| {
@@ -80,7 +81,7 @@ impl Edge {
         })
     }
 
-    /// Refuses at once what can not be decided now.
+    /// Fails at once if a configuration change cannot be decided now.
     pub(super) fn may_decide(&self) -> Result<(), Failure> {
         let (status, names) = (self.driver.status(), self.names());
         if status.moves.is_removed || self.is_joining() {
@@ -109,7 +110,7 @@ impl Edge {
         }
     }
 
-    /// Says which nodes keep the cluster at a format without configurations.
+    /// Returns a message that names the nodes that keep the cluster at a stored format without configurations.
     fn not_upgraded(&self, names: &Names) -> String {
         let greeting = self.greeting();
         let reads = |node| greeting.iter().any(|it| it.reads(node, FORMAT_CONFIGURED));
@@ -129,7 +130,7 @@ impl Edge {
     }
 }
 
-/// Of a change that may have been made.
+/// The error for a change whose outcome is unknown.
 pub(crate) fn undecided(reason: Reason, why: &str) -> Failure {
     let message = format!(
         "{why}, so the outcome is unknown; check the current configuration or repeat the request"

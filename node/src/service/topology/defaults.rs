@@ -16,7 +16,7 @@ use crate::settings::level_from;
 use crate::wire::Target;
 
 impl Edge {
-    /// Chooses the default level of a keyspace. Other nodes apply it a moment later.
+    /// Sets the default level of a keyspace. Other nodes apply it shortly afterwards.
     pub(crate) async fn set_default_level(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -39,7 +39,7 @@ impl Edge {
             }
             let chosen = self.change_document(change).await?;
             match self.driver.status().configuration {
-                // It may have taken over the register before this change.
+                // A new configuration may have copied the register before this change.
                 Some(_) => self.change_levels(set).await,
                 None => Ok(chosen),
             }
@@ -51,8 +51,8 @@ impl Edge {
         Ok(v1::SetDefaultLevelReply { version })
     }
 
-    /// Replaces what was chosen by what `change` makes of it. Also what changes nothing is decided: only then is it sure that this
-    /// node knew the newest.
+    /// Replaces the default levels with the result of `change`. Even an empty change is proposed, to confirm that this node knew
+    /// the newest levels.
     async fn change_levels(
         self: &Arc<Edge>,
         change: impl Fn(Chosen) -> Result<Chosen, Failure>,
@@ -65,7 +65,7 @@ impl Edge {
                 Some(decided) => decided?,
                 None => self.levels_of_format_1().await?,
             };
-            // This node may have taken a later choice from the register, before it heard of the first version.
+            // This node may have read newer levels from the register before it learned of the first configuration.
             let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
             let next = change(if own.version > decided.version {
                 own
@@ -86,7 +86,7 @@ impl Edge {
         }
     }
 
-    /// Applies the default levels of a version, unless later ones are known.
+    /// Applies the default levels of a configuration, unless the node knows newer ones.
     pub(super) async fn take_decided_levels(self: &Arc<Edge>, version: &Configuration) {
         match levels_in(version) {
             Some(Ok(decided)) => drop(self.take_over(decided).await),
@@ -95,15 +95,15 @@ impl Edge {
         }
     }
 
-    /// Sees to it that the configuration has the default levels, until the future is dropped. So the first node of a cluster begins the
-    /// configuration, as soon as all read format 2.
+    /// Keeps the default levels stored in the configuration, until the future is dropped. As a result, the first node of a cluster
+    /// creates the first configuration as soon as all nodes read stored format 2.
     pub async fn keep_default_levels(self: Arc<Edge>) {
         loop {
             tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
             let is_due = match self.configuration().as_deref().and_then(levels_in) {
                 Some(Ok(decided)) if decided.version < self.default_levels().version() => true,
                 Some(Ok(decided)) => {
-                    // The disk may have refused them before.
+                    // An earlier attempt to save them to disk may have failed.
                     self.take_over(decided).await;
                     false
                 }
@@ -123,14 +123,14 @@ impl Edge {
     }
 }
 
-/// The default levels of a version, if it has any.
+/// The default levels in a configuration, if it has any.
 fn levels_in(version: &Configuration) -> Option<Result<Chosen, Failure>> {
     let unread = |why| Failure::internal(format!("cannot decode the default levels: {why}"));
     let levels = &version.default_levels;
     (!levels.is_empty()).then(|| Chosen::from_bytes(levels).map_err(unread))
 }
 
-/// The level that a request names; `None` for that of the topology file.
+/// Parses the level in a request. `None` restores the default from the topology file.
 fn wanted(target: Target, word: &str) -> Result<Option<Level>, Failure> {
     if word.is_empty() {
         return Ok(None);

@@ -34,7 +34,7 @@ impl Edge {
         .await
     }
 
-    /// Returns when this node goes on without the region.
+    /// Evicts a region, and returns when the eviction is in effect on this node.
     async fn evict_region(&self, request: &v1::EvictRegionRequest) -> Result<(), Failure> {
         let names = self.names();
         let refused = |message: String| Err(Failure::invalid("region", message));
@@ -79,7 +79,7 @@ impl Edge {
             status.peers.iter().filter(of_it).all(|it| it.evicted)
         };
         let mut turn = self.turn_to_change().await?;
-        // Where another change comes first it is proposed again.
+        // If another change is decided first, propose the eviction again.
         while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
             self.may_decide()?;
             driver.evict(region);

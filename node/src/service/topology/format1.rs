@@ -43,7 +43,7 @@ impl Document for Chosen {
 }
 
 impl Edge {
-    /// Reads the register again and again, until a version has the default levels.
+    /// Polls the register until a configuration contains the default levels.
     pub(in crate::service) async fn keep_levels_of_format_1(self: Arc<Edge>) {
         let mut versions = self.topology.configuration.subscribe();
         let has_them = |it: &Option<Arc<Configuration>>| {
@@ -56,7 +56,7 @@ impl Edge {
         }
     }
 
-    /// What the register holds.
+    /// Reads the default levels from the register.
     pub(super) async fn levels_of_format_1(&self) -> Result<Chosen, Failure> {
         let read = self.document(Level::Strong, wire::budget(0, None)?);
         Ok(read.await?.0)

@@ -18,7 +18,7 @@ use crate::settings::{
 /// The longest address: a DNS name (RFC 1035, 2.3.4) and a port.
 const ADDRESS_BYTES_MAX: usize = 255 + ":65535".len();
 
-/// Those that have told this node, by name.
+/// The nodes that have announced themselves to this node, by name.
 #[derive(Default)]
 pub(crate) struct JoiningNodes(Mutex<BTreeMap<String, JoiningNode>>);
 
@@ -30,19 +30,19 @@ struct JoiningNode {
 }
 
 impl JoiningNodes {
-    /// Those that were heard lately, and take no part in the cluster yet.
+    /// The nodes that have announced themselves recently and are not members yet.
     fn waiting(
         &self,
         names: &Names,
         now: Instant,
     ) -> MutexGuard<'_, BTreeMap<String, JoiningNode>> {
-        // A panic elsewhere leaves a whole map.
+        // The map stays consistent even if another thread panicked.
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|name, it| now < it.heard + JOINING_KEPT_FOR && !takes_part(names, name));
         all
     }
 
-    /// Those nodes by region, and their zones.
+    /// The waiting nodes by region, and their zones.
     pub(in crate::service) fn by_region(
         &self,
         names: &Names,
@@ -90,7 +90,7 @@ fn takes_part(names: &Names, node: &str) -> bool {
     names.node(node).is_some_and(|it| names.takes_part(it))
 }
 
-/// Who a request says that it is.
+/// Validates a request and returns the node that it describes.
 fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Failure> {
     let v1::NodeInfo {
         name,
@@ -139,7 +139,8 @@ fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Fail
 }
 
 impl Edge {
-    /// Takes note of a node that waits to join. Whoever could name any address here would get the cluster's rows with the next `apply`.
+    /// Registers a node that waits to join. The caller must be authorized, because the next `apply` can send the cluster's rows to
+    /// the address that it gives.
     pub(crate) async fn join(
         &self,
         shown: &Credentials,
@@ -149,7 +150,7 @@ impl Edge {
             self.names(),
             request.node.as_ref().map_or("", |it| &it.name),
         );
-        // The certificate of a node that has left counts again when an operator names that node, not by a number.
+        // The certificate of a removed node becomes valid again only when an operator adds that node by name, not by a node count.
         let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
         let may_be_denied = self.access().version().is_none() || self.access().denies(shown);
         if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
@@ -165,7 +166,7 @@ impl Edge {
             .hear(&names, asking(request, Instant::now())?)
     }
 
-    /// The nodes that a number chooses among.
+    /// The nodes that can be selected when a topology gives a node count for a region.
     pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> NodePool {
         let (joining, mut zones) = self.topology.joining.by_region(names, Instant::now());
         zones.extend(names.decided().zones.clone());

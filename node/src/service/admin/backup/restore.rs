@@ -402,7 +402,7 @@ impl Edge {
         })
     }
 
-    /// Takes what the window added. This is an ordinary write, so the quota does not go below zero.
+    /// Subtracts the amount that was added during the window. This is an ordinary write, so the quota does not go below zero.
     async fn lower_quota(
         &self,
         to: &Destination,

@@ -34,7 +34,7 @@ fn stamp() -> Stamp {
     }
 }
 
-/// A register of this value, or a deleted one.
+/// A register with this value, or a tombstone.
 fn record(value: Option<Vec<u8>>) -> Record {
     Record {
         state: State::register(stamp(), value.map(Bytes::from)),
@@ -45,7 +45,7 @@ fn record(value: Option<Vec<u8>>) -> Record {
     }
 }
 
-/// A store with these rows in the first shard of the first keyspace, and one behind it.
+/// A store with these rows in the first shard of the first keyspace, and one row after that shard.
 fn filled(values: &[Option<Vec<u8>>]) -> Arc<dyn Store> {
     let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
     let row = |at: usize| {
@@ -79,7 +79,7 @@ fn pages(store: &dyn Store) -> Result<Vec<v1::ShardPage>, StoreError> {
     Ok(pages)
 }
 
-/// The keyspace of this name in the example's topology.
+/// Decodes a page for the named keyspace of the example topology.
 fn rows_in(keyspace: &str, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
     let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
     let names = Names::new(&topology).unwrap();
@@ -107,7 +107,7 @@ fn rows_come_back_under_the_next_clusters_names() {
     let other_type = rows_in("stock", &page.page).unwrap_err();
     assert_eq!(other_type.reason, "WRONG_TYPE");
     for end in 1..page.page.len() {
-        // Cut between two rows it is a shorter page: the checksum tells.
+        // A cut between two rows gives a valid shorter page, which only the checksum detects.
         if let Ok((_, rows)) = rows_in("profiles", &page.page.slice(..end)) {
             assert!(rows.len() < 3);
         }
@@ -188,7 +188,7 @@ fn an_accepted_write_comes_with_its_ballot_until_the_row_shows_it() {
         key: row(0).as_bytes().clone(),
         value: Some(shown.to_record()),
     };
-    // The last one is of a row that was never shown.
+    // The last accepted write belongs to a row that has no stored value.
     let writes = [shown, accepted(0, 300), accepted(1, 255), accepted(2, 256)];
     store.apply(&writes).unwrap();
     let mut pages = Vec::new();

@@ -183,7 +183,7 @@ mod tests {
         ));
         assert!(Position::from_token(&token, &plain(key.clone())).is_err());
         assert!(Position::from_token(&token, &plain(keyspace(3))).is_err());
-        // A correct check does not admit a position outside its range.
+        // A correct checksum does not make a position outside the range valid.
         assert!(Position::from_token(&position(2).token(&whole), &whole).is_err());
 
         let token = position(0).token(&plain(key.clone()));

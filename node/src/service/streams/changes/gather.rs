@@ -41,7 +41,7 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 /// The pause between two attempts during that wait.
 const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 
-/// The peers to which a link stands.
+/// The peers to which this node has an established link.
 pub(crate) struct Neighbours {
     channels: Mutex<BTreeMap<NodeId, Channel>>,
     calls: Semaphore,
@@ -57,7 +57,7 @@ impl Default for Neighbours {
 }
 
 impl Neighbours {
-    /// A link stands on this connection, or none does.
+    /// Sets the connection of the link to a peer, or `None` if the link is down.
     pub(crate) fn set(&self, peer: NodeId, channel: Option<Channel>) {
         match channel {
             Some(channel) => lock(&self.channels).insert(peer, channel),
@@ -71,10 +71,10 @@ impl Neighbours {
     }
 }
 
-/// A failure, and the node to blame for it.
+/// A failure, and the node that caused it.
 type NodeFailure = (Option<NodeId>, Failure);
 
-/// One call, with the shards that each node is asked for.
+/// One call that reads from several nodes, with the shards that each node serves.
 struct Gathering<'a> {
     edge: &'a Edge,
     request: &'a v1::ChangesRequest,
@@ -152,7 +152,7 @@ impl Edge {
                     failed.insert(node);
                     may_be_handover |= failure.is(Reason::NotHere)
                         && (is_rebalancing || self.names().under_way().is_some());
-                    // Else a node that is down would hide it.
+                    // Keep the error about the old cursor. Otherwise the error of a node that is down would hide it.
                     if !last.is_cursor_too_old() {
                         last = failure;
                     }
@@ -161,7 +161,7 @@ impl Edge {
         }
     }
 
-    /// As few nodes as come easily, and this one first.
+    /// Assigns the shards to reachable replicas in this region. Greedily uses few nodes, and prefers this node.
     fn shares(
         &self,
         shards: &[ShardId],
@@ -188,7 +188,7 @@ impl Edge {
         Some(shares)
     }
 
-    /// What a node is asked by a neighbour, or by itself.
+    /// Serves this node's share of a gathered call, for another node of the region or for itself.
     pub(crate) async fn read_share(
         &self,
         share: v1::PeerChangesRequest,
@@ -315,7 +315,7 @@ impl Gathering<'_> {
         }
     }
 
-    /// Up to when the next page is read. Waits until some node has something.
+    /// Determines the timestamps at which the next page ends. Waits until some node has a change.
     async fn until(&self, cursor: &Cursor) -> Result<Context, NodeFailure> {
         let times = Cursor {
             place: None,
@@ -342,7 +342,7 @@ impl Gathering<'_> {
         Ok(until)
     }
 
-    /// Reads all shares until they end at the same times.
+    /// Reads all shares, and repeats until they end at the same timestamps.
     async fn read(&self, cursor: &Cursor, mut until: Context) -> Result<ServedPage, NodeFailure> {
         let (request, mut more) = (self.from(Some(cursor)), false);
         for _ in 0..GATHERED_ROUNDS {
@@ -384,7 +384,7 @@ impl Gathering<'_> {
         changes::meet(&all, |it| names.holders(self.asked.source.0).contains(&it))
     }
 
-    /// The request from a cursor, or from now.
+    /// The request that starts at a cursor, or at the current time.
     fn from(&self, cursor: Option<&Cursor>) -> v1::ChangesRequest {
         let text = cursor.map(|it| self.edge.cursor_text(self.asked, it));
         v1::ChangesRequest {
@@ -393,7 +393,7 @@ impl Gathering<'_> {
         }
     }
 
-    /// Asks every node, without a wait.
+    /// Queries every node, without waiting for changes.
     async fn all(
         &self,
         request: &v1::ChangesRequest,

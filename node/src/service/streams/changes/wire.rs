@@ -26,19 +26,19 @@ use crate::service::Edge;
 use crate::service::kv::{TransportTimeout, bundle};
 use crate::wire::{self, ServedPage, Target};
 
-/// What of a request shapes its reply.
+/// The parts of a request that determine the form of its reply.
 pub(super) struct ReplyOptions {
     pub(super) source: ChangeSource,
     pub(super) ends: bool,
-    /// The row that it begins with, at level strong.
+    /// The row that a stream at level strong reads first.
     pub(super) strong_read: Option<Row>,
     target: Target,
     pub(super) keys_only: bool,
-    /// What its session had seen.
+    /// The context of the caller's session token.
     seen: Context,
 }
 
-/// A request that names no deadline has the usual one behind its wait.
+/// If a request has no deadline, sets it to the wait time plus the default deadline.
 pub(in crate::service) fn allow_for_waiting(body: &mut Ask) {
     let (wait_ms, options) = match body {
         Ask::Changes(it) => (it.wait_ms, it.options.get_or_insert_default()),
@@ -124,7 +124,7 @@ impl Edge {
         }
     }
 
-    /// A cursor at the same times, and before the first row.
+    /// Returns a cursor with the same timestamps that starts before the first existing row.
     pub(in crate::service::streams) fn with_rows(
         &self,
         keyspace: &str,
@@ -144,7 +144,7 @@ impl Edge {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
 
-    /// Of a reply that is made here, and of no one request to the core.
+    /// The header of a reply that this layer builds, and that does not come from a single request to the core.
     pub(in crate::service::streams) fn own_header(
         &self,
         level: v1::Level,

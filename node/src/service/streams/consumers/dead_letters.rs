@@ -28,7 +28,7 @@ static MESSAGES: LazyLock<Result<Messages, String>> =
     LazyLock::new(|| Messages::new().map_err(|it| it.to_string()));
 
 impl Edge {
-    /// Whether a keyspace can take the dead letters of another one.
+    /// Checks that the keyspace `name` can store the dead letters of `source`.
     pub(super) fn check_dead_letters(&self, source: KeyspaceId, name: &str) -> Result<(), Failure> {
         const FIELD: &str = "create.dead_letters";
         if name.is_empty() {
@@ -56,7 +56,8 @@ impl Edge {
         Err(Failure::invalid(FIELD, why))
     }
 
-    /// Writes and deletes them, until the future is dropped. A change counts as done only when its letter is chosen.
+    /// Writes and deletes dead letters until the future is dropped. A change counts as done only when the strong write has
+    /// succeeded.
     pub(super) async fn write_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
             let chores = held.until(|_, window| {
@@ -81,7 +82,7 @@ impl Edge {
 
     async fn carry_out(&self, held: HeldSlice<'_>, chore: &DeadLetterWrite) -> Result<(), Failure> {
         let (keyspace, key) = (held.spec.dead_letters.clone(), held.name.to_owned().into());
-        // The topology may have changed since the consumer was made.
+        // The topology may have changed since the consumer was created.
         self.check_dead_letters(self.target(&held.spec.keyspace)?.id, &keyspace)?;
         let options = Some(v1::RequestOptions {
             level: v1::Level::Strong.into(),
@@ -109,7 +110,7 @@ impl Edge {
         self.put(request, None).await.map(drop)
     }
 
-    /// Hands them out once more whenever that is asked for, until the future is dropped.
+    /// Redelivers the dead letters whenever a retry is requested, until the future is dropped.
     pub(super) async fn retry_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
             let asked = held.until(|state, window| {
@@ -168,7 +169,7 @@ fn trouble(failure: &Failure) -> String {
     )
 }
 
-/// The same where a change fails a second time, as after a fail-over.
+/// The sort key of a dead letter. It is the same if a change fails a second time, for example after a failover.
 fn sort_key(slice: u32, letter: &v1::DeadLetter) -> Bytes {
     let change = letter.change.clone().unwrap_or_default();
     let name = v1::Change {
@@ -194,7 +195,7 @@ fn encode(letter: &v1::DeadLetter) -> Result<Bytes, String> {
     Ok(messages.write(MESSAGE, &cut)?.to_string().into())
 }
 
-/// Later changes of its row may have been done meanwhile: so it is not current.
+/// Decodes the change in a dead letter. It is marked as not current, because later changes of its row may be done already.
 fn decode(content: Option<v1::scan_row::Content>) -> Option<v1::Change> {
     let Some(v1::scan_row::Content::Value(text)) = content else {
         return None;

@@ -23,45 +23,46 @@ use crate::service::Edge;
 /// How often a slice repeats a read that fails with `NOT_HERE` before the node leaves the consumer to other nodes.
 const NOT_HERE_RETRIES: u32 = 3;
 
-/// A consumer's keyspace and name. Who pulls is permitted for the keyspace, so with another one it makes no member of the consumer.
+/// A consumer's keyspace and name. A pull is authorized for the keyspace that it names, so a pull that names another keyspace must
+/// not reach the consumer's member.
 pub(super) type ConsumerKey = (String, String);
 
-/// What the calls and the tasks of one member share; each change of it wakes them.
+/// The state that the calls and tasks of one member share. Each modification wakes them.
 pub(super) type Member = Arc<watch::Sender<MemberState>>;
 
-/// Of all consumers at this node.
+/// This node's members of all consumers.
 #[derive(Default)]
 pub(crate) struct Members {
     all: Mutex<BTreeMap<ConsumerKey, Member>>,
-    /// Those whose task is still to be started, and what says so.
+    /// The members whose task has not started yet. `has_new` signals additions.
     new: Mutex<Vec<(ConsumerKey, Member)>>,
     has_new: Notify,
 }
 
-/// Times are those of the monotonic clock.
+/// The state of one member. Times are on the monotonic clock.
 #[derive(Default)]
 pub(super) struct MemberState {
-    /// By the numbers of their slices.
+    /// The windows by slice number.
     pub(super) windows: BTreeMap<u32, Window>,
-    /// Known once the consumer is read.
+    /// Set after the consumer has been read.
     pub(super) spec: Option<Spec>,
-    /// Nothing is handed out from then on.
+    /// No changes are delivered after this time.
     pub(super) lease_until: Duration,
     saved_at: Duration,
-    /// As [`Stored::run`].
+    /// See [`Stored::run`].
     pub(super) run: u64,
-    /// As [`Stored::retries`].
+    /// See [`Stored::retries`].
     pub(super) retries: u64,
-    /// Whether an answer has come since the last save.
+    /// Whether an acknowledgement has arrived since the last save.
     pub(super) is_busy: bool,
-    /// Pulls that are open, and when the last call ended.
+    /// The number of open pulls, and the time at which the last call ended.
     pub(super) pulls: usize,
     pub(super) asked_at: Duration,
     /// The IDs of the open pulls that are not canceled. A retried pull keeps its ID, so the value identifies the latest attempt.
     pub(super) waiting: HashMap<u64, u64>,
-    /// What a session has seen that was told all that is read.
+    /// A session context that covers all changes read so far.
     pub(super) seen: Context,
-    /// It is a member no more: by a failure, or so that the next pull begins anew.
+    /// Set when the membership has ended, either with an error or so that the next pull starts a new member.
     pub(super) ended: Option<Result<(), Failure>>,
 }
 
@@ -70,7 +71,7 @@ impl Members {
         lock(&self.all).get(name).cloned()
     }
 
-    /// It is begun if there is none.
+    /// Returns the member for a consumer, and starts it if necessary.
     pub(super) fn of(&self, name: &ConsumerKey) -> Member {
         let begin = || {
             let member = Member::default();
@@ -82,7 +83,7 @@ impl Members {
     }
 }
 
-/// One slice, for as long as one window of it lasts.
+/// A slice that this node holds, for the lifetime of one window.
 #[derive(Clone, Copy)]
 pub(super) struct HeldSlice<'a> {
     pub(super) member: &'a Member,
@@ -98,7 +99,7 @@ impl HeldSlice<'_> {
         window.filter(|it| it.id == self.window)
     }
 
-    /// Waits until something is found. Where the window is gone that is never: its work is dropped then.
+    /// Waits until `find` returns a value. Never completes if the window was removed; the slice's tasks are then dropped.
     pub(super) async fn until<T>(&self, find: impl Fn(&MemberState, &Window) -> Option<T>) -> T {
         until(self.member, |state| find(state, self.window(state)?)).await
     }
@@ -117,7 +118,7 @@ async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> 
         if let Some(found) = find(&changes.borrow_and_update()) {
             return found;
         }
-        // The sender is borrowed, and so lives.
+        // This cannot fail, because the sender is borrowed.
         let _ = changes.changed().await;
     }
 }
@@ -144,7 +145,7 @@ fn for_workers(mut failure: Failure, name: &str, is_rebalancing: bool) -> Failur
     failure
 }
 
-/// Whether the same call may do better in a moment.
+/// Whether the failure is temporary, so that a retry may succeed.
 fn passes(failure: &Failure) -> bool {
     let passing = [
         Reason::Overloaded,
@@ -156,7 +157,7 @@ fn passes(failure: &Failure) -> bool {
 }
 
 impl Edge {
-    /// Runs the members, until the future is dropped.
+    /// Runs a task for each member, until the future is dropped.
     pub(crate) async fn keep_members(self: Arc<Edge>) {
         let mut tasks = JoinSet::new();
         loop {
@@ -189,7 +190,7 @@ impl Edge {
         if spec.keyspace != *keyspace {
             return Err(Failure::unknown_consumer());
         }
-        // A node whose history is too short says so at once, and takes no slice from one that can serve it.
+        // A node whose history is too short fails at once, so that it does not take a slice from a node that can serve it.
         let first_pages = (0..).zip(&stored.slices).map(|(number, slice)| {
             let mut request = spec.changes(number, Some(&slice.progress.place));
             request.keys_only = true;
@@ -203,14 +204,14 @@ impl Edge {
             (failure, ..) = select_all(slices) => Err(failure),
         };
         member.send_modify(|it| it.lease_until = Duration::ZERO);
-        // Where that fails, the lease ends by itself.
+        // If this fails, the lease expires.
         if !matches!(&outcome, Err(it) if it.is(Reason::QuorumUnreachable)) {
             let _ = self.save(name, member, run, false).await;
         }
         outcome
     }
 
-    /// Ends when nobody pulls any more, or the consumer is rewound.
+    /// Saves progress and renews the lease. Returns when workers have stopped pulling or the consumer is rewound.
     async fn keep_lease(&self, name: &str, member: &Member, run: u64) -> Result<(), Failure> {
         let mut members = 1;
         loop {
@@ -226,7 +227,7 @@ impl Edge {
                     "cannot save the consumer's position and lease; retrying"
                 ),
             }
-            // All members write one register: so it is written about once a second, and seldom by two at once.
+            // All members write the same register. This pause keeps the total near one write per second, and makes collisions rare.
             let pause = (CONSUMER_SAVED_EVERY * members as u32).min(CONSUMER_RENEWED_EVERY);
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 4.0)).await;
             let now = self.driver.monotonic();
@@ -239,7 +240,8 @@ impl Edge {
         }
     }
 
-    /// Saves what is done, and renews the lease or leaves. How many members there are; `None` where the run is over.
+    /// Saves the progress, and either renews the lease or leaves. Returns the number of members, or `None` if the consumer was
+    /// rewound or deleted.
     async fn save(
         &self,
         name: &str,
@@ -284,7 +286,8 @@ impl Edge {
             member.send_modify(|state| {
                 state.hold(&me, &stored);
                 if is_due && stays {
-                    // It ends here before another node can think so, unless their clocks are further apart.
+                    // End the lease early, so that it ends here before other nodes consider it expired, unless the clock skew
+                    // exceeds the margin.
                     let lease = CONSUMER_LEASE - CONSUMER_SAVED_EVERY;
                     (state.saved_at, state.lease_until) = (now.monotonic, now.monotonic + lease);
                 }
@@ -293,7 +296,7 @@ impl Edge {
         }
     }
 
-    /// Works for a slice whenever it is held; ends only by a failure that does not pass.
+    /// Runs the tasks of a slice whenever this node holds it. Returns only after a permanent failure.
     async fn keep_slice(&self, member: &Member, name: &str, spec: &Spec, slice: u32) -> Failure {
         loop {
             let window = until(member, |it| Some(it.windows.get(&slice)?.id)).await;
@@ -363,7 +366,7 @@ impl Edge {
 }
 
 impl MemberState {
-    /// Takes back what was not answered in time; whether there was any.
+    /// Fails the deliveries that were not acknowledged in time. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
         let windows = self.windows.values_mut();
         windows.fold(false, |any, it| it.expire(now) | any)

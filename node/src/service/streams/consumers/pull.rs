@@ -19,7 +19,7 @@ use crate::service::kv::TransportTimeout;
 use crate::service::streams::changes;
 use crate::wire;
 
-/// A pull, for as long as it is open: it may also end by being dropped.
+/// Registers a pull as open until it completes or is dropped.
 struct Pulling<'a> {
     edge: &'a Edge,
     member: Member,
@@ -86,18 +86,18 @@ impl Drop for Unsent {
     }
 }
 
-/// What a pull wants, on the monotonic clock.
+/// A validated pull request. Times are on the monotonic clock.
 struct PullOptions {
     id: u64,
     most: usize,
     most_per_key: usize,
     answer: Duration,
-    /// Until when it waits for a change; for this node to have asked for its slices.
+    /// The time limits for waiting for a change, and for this node to start its member.
     waits_until: Duration,
     deadline: Duration,
 }
 
-/// 0 stands for the default.
+/// Checks that a field is in range. 0 selects the default.
 fn bounded(
     field: &'static str,
     given: u32,
@@ -164,7 +164,7 @@ impl Edge {
         let most_per_key = [1, 1, CONSUMER_OPEN_MAX as u32];
         let wait = bounded("wait_ms", request.wait_ms, [0, 0, CHANGES_WAIT_MAX_MS])?;
         let budget = wire::budget(options.deadline_ms, within)?;
-        // What is found at the end of a wait has to be decrypted yet.
+        // Reserve time to decrypt the changes that arrive at the end of the wait.
         let budget = budget - budget / 8;
         Ok(PullOptions {
             id: request.pull_id,
@@ -176,7 +176,7 @@ impl Edge {
         })
     }
 
-    /// `None` where the member has ended, and another one is to begin.
+    /// Returns `None` if the member has ended and the caller must start a new one.
     async fn pull_from(
         &self,
         pulling: &Pulling<'_>,
@@ -210,7 +210,7 @@ impl Edge {
                 if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
                     return ended.map(|()| None);
                 }
-                // Who waits for nothing is still told that there is no such consumer.
+                // Even a pull without a wait time waits for the consumer to be read, so that it can report an unknown consumer.
                 let (spec, turns) = (state.spec.as_ref(), state.windows.values());
                 let until = spec.map_or(wanted.deadline, |_| wanted.waits_until);
                 if !deliveries.is_empty() || now >= until {

@@ -17,22 +17,23 @@ const FORMAT_PARKED: u32 = 3;
 
 const LEASE_MS: u64 = CONSUMER_LEASE.as_millis() as u64;
 
-/// What a consumer follows, and what becomes of changes that fail. It never changes.
+/// The immutable definition of a consumer: the changes that it follows, and the handling of failed changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) keyspace: String,
     pub(crate) key_prefix: Vec<u8>,
     pub(crate) without_parts: bool,
     pub(crate) current_only: bool,
-    /// As `hansa.v1` numbers it.
+    /// A value of the enum `hansa.v1.Level`.
     pub(crate) level: i32,
     pub(crate) slices: u32,
     pub(crate) tries: u32,
-    /// The keyspace for them; empty = a change is tried for ever.
+    /// The keyspace for dead letters. If it is empty, a change is retried forever.
     pub(crate) dead_letters: String,
 }
 
-/// Where a slice goes on. It means the same however late it is read, as "with the rows" would not: that is a cursor, too.
+/// The position at which a slice resumes. Its meaning must not depend on when it is read, so a start with the existing rows is also
+/// stored as a cursor.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ResumePoint {
@@ -40,18 +41,18 @@ pub(crate) enum ResumePoint {
     Cursor(String),
 }
 
-/// How far a slice has come. Times are milliseconds since 1970.
+/// The progress of a slice. Times are in Unix milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Every change before this place is done or parked.
     pub(crate) place: ResumePoint,
     /// When the oldest change that is neither done nor parked was written, or the last time at which there was no such change.
     pub(crate) done_ms: u64,
-    /// Changes that have failed and are tried again.
+    /// The number of changes that have failed and are being retried.
     pub(crate) failing: u32,
-    /// Dead letters that were ever written.
+    /// The total number of dead letters written.
     pub(crate) dead: u64,
-    /// The last of [`Stored::retries`] that was carried out.
+    /// The last value of [`Stored::retries`] for which the dead letters were redelivered.
     pub(crate) retried: u64,
     /// The error that prevents access to the slice's dead letters or parked changes, or an empty string.
     pub(crate) trouble: String,
@@ -69,7 +70,7 @@ fn is_zero(number: &u64) -> bool {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Slice {
-    /// The member's name.
+    /// The name of the member that holds the slice.
     pub(crate) holder: Option<String>,
     pub(crate) progress: Progress,
 }
@@ -78,17 +79,17 @@ pub(crate) struct Slice {
 pub(crate) struct Stored {
     format: u32,
     pub(crate) spec: Spec,
-    /// Drawn when it is made or rewound: what a member read under another one counts for nothing.
+    /// A random number, chosen when the consumer is created or rewound. Progress that a member made in another run is discarded.
     pub(crate) run: u64,
-    /// How often its dead letters were asked for once more.
+    /// The number of requests to retry the dead letters.
     pub(crate) retries: u64,
-    /// When each member has last saved, by its own clock.
+    /// The time of each member's last save, by its own clock.
     members: BTreeMap<String, u64>,
     pub(crate) slices: Vec<Slice>,
 }
 
 impl Spec {
-    /// The call for the changes of one slice; from now without a place.
+    /// The request for the changes of one slice. Without a `place`, it starts at the current time.
     pub(crate) fn changes(&self, slice: u32, place: Option<&ResumePoint>) -> v1::ChangesRequest {
         v1::ChangesRequest {
             keyspace: self.keyspace.clone(),
@@ -149,11 +150,11 @@ impl Stored {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        // Texts and numbers always have a form in JSON.
+        // Strings and numbers can always be serialized.
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// All slices go on at this place. Their holders keep them, and so hand out nothing beside somebody else.
+    /// Moves all slices to this position. Their holders keep them, so that two nodes do not deliver from one slice concurrently.
     pub(crate) fn rewind(&mut self, place: &ResumePoint, run: u64, now_ms: u64) {
         self.run = run;
         for Slice { progress, .. } in &mut self.slices {
@@ -165,14 +166,14 @@ impl Stored {
         }
     }
 
-    /// Who holds a slice under a lease that is not over, and when it last saved.
+    /// The member that holds a slice under an unexpired lease, and the time of its last save.
     pub(crate) fn holder<'a>(&self, slice: &'a Slice, now_ms: u64) -> Option<(&'a str, u64)> {
         let holder = slice.holder.as_deref()?;
         let saved = *self.members.get(holder)?;
         (now_ms < saved + LEASE_MS).then_some((holder, saved))
     }
 
-    /// How far a slice is behind: when it was last saved, or now where nobody holds it.
+    /// The lag of a slice at its last save, or at the current time if the slice has no holder.
     pub(crate) fn lag_ms(&self, slice: &Slice, now_ms: u64) -> u64 {
         let at = self.holder(slice, now_ms).map_or(now_ms, |it| it.1);
         let Progress {
@@ -195,7 +196,7 @@ impl Stored {
         self.members.len()
     }
 
-    /// The slices that a member holds, and whether each is more than its share.
+    /// The slices that a member holds, and whether each exceeds the member's share.
     pub(crate) fn held_by(&self, member: &str) -> Vec<(u32, bool)> {
         let numbered = (0..).zip(&self.slices);
         let held = numbered.filter(|(_, it)| it.holder.as_deref() == Some(member));
@@ -204,7 +205,7 @@ impl Stored {
         held.enumerate().map(surplus).collect()
     }
 
-    /// Those first by name have one more, where it does not come out even.
+    /// The number of slices that a member should hold. The remainder of the division goes to the first members by name.
     fn share(&self, member: &str) -> usize {
         let (slices, members) = (self.slices.len(), self.members.len());
         let rank = self.members.keys().position(|it| it == member);
@@ -213,7 +214,7 @@ impl Stored {
         })
     }
 
-    /// Notes how far a slice has come, unless the member has lost it; and gives it back where that is asked for.
+    /// Stores the progress of a slice, unless the member has lost the slice. Also releases the slice if `gives_back` is set.
     pub(crate) fn save(&mut self, member: &str, number: u32, progress: Progress, gives_back: bool) {
         let slice = self.slices.get_mut(number as usize);
         if let Some(slice) = slice.filter(|it| it.holder.as_deref() == Some(member)) {

@@ -29,7 +29,7 @@ fn window(tries: Option<u32>) -> Window {
     Window::new(7, stored(1).slices[0].progress.clone(), tries)
 }
 
-/// Changes whose clocks are their numbers, of three keys.
+/// A page of changes to three keys. The timestamp of each change is its number.
 fn page(numbers: std::ops::Range<u64>) -> v1::ChangesReply {
     let change = |hlc| v1::Change {
         key: vec![(hlc % 3) as u8].into(),
@@ -50,7 +50,7 @@ fn number_of(place: &ResumePoint) -> u64 {
     }
 }
 
-/// All that is due, to be answered within ten seconds.
+/// Delivers all due changes, with ten seconds to acknowledge them.
 fn pull(window: &mut Window, now: Duration) -> Vec<(Handle, u64)> {
     window.expire(now);
     let due: Vec<u64> = window.due(now).map(|it| it.0).collect();
@@ -60,7 +60,7 @@ fn pull(window: &mut Window, now: Duration) -> Vec<(Handle, u64)> {
         .collect()
 }
 
-/// Whether every change is done or dead in the end, and none while an earlier one of its key is neither.
+/// Whether every change ends up done or as a dead letter, and never before an earlier change of its key.
 fn nothing_is_left_out_or_overtaken(seed: u64) -> bool {
     const ALL: u64 = 90;
     let (mut random, mut saved) = (StdRng::seed_from_u64(seed), window(None).progress());

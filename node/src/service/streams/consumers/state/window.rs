@@ -27,13 +27,13 @@ use super::{Progress, ResumePoint};
 use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// A place in the change stream, and the Unix time in milliseconds up to which all changes lie before that place.
+/// A position in the change stream, and a Unix time in milliseconds. All changes up to that time precede the position.
 type Position = (Arc<ResumePoint>, u64);
 
-/// Names one delivery of one change.
+/// Identifies one delivery of one change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Handle {
-    /// Drawn for each window: a node that takes a slice again knows none of the handles from before.
+    /// A random number for each window, so that a node that takes a slice again does not accept earlier handles.
     pub(crate) window: u64,
     number: u64,
     delivery: u32,
@@ -59,25 +59,25 @@ impl FromStr for Handle {
     }
 }
 
-/// What the oldest change of a key waits for.
+/// The state of the oldest change of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum DeliveryState {
-    /// To be handed out, from then on.
+    /// The change can be delivered from this time on.
     Due(Duration),
-    /// For its answer, until then.
+    /// The change was delivered, and must be acknowledged by this time.
     Out(Duration),
-    /// For its dead letter, which says why.
+    /// The change failed for this reason, and waits for its dead letter to be written.
     Dead(String),
-    /// It was a dead letter and is done: for that to be deleted.
+    /// The change came from a dead letter and is done. It waits for that dead letter to be deleted.
     Revived,
 }
 
-/// Where a change is from.
+/// The source from which a change was read.
 #[derive(Debug)]
 enum ChangeOrigin {
-    /// The page behind this place; all was done up to that time before it.
+    /// The page after this position. All changes before this change are complete up to the given time.
     Page(Arc<ResumePoint>, u64),
-    /// The dead letter of this sort key.
+    /// The dead letter with this sort key.
     Letter(Bytes),
     /// The slice's snapshot of parked changes. The change was written at this time.
     Parked(u64),
@@ -97,31 +97,31 @@ struct OpenChange {
     follower: Option<Follower>,
 }
 
-/// A write to the dead letters that a change waits for.
+/// A pending write or deletion of a change's dead letter.
 #[derive(Debug)]
 pub(crate) struct DeadLetterWrite {
     pub(crate) number: u64,
-    /// The sort key of the letter that it came from.
+    /// The sort key of the dead letter that the change came from, if any.
     pub(crate) sort: Option<Bytes>,
-    /// `None` deletes that.
+    /// The dead letter to write, or `None` to delete the existing one.
     pub(crate) letter: Option<v1::DeadLetter>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) id: u64,
-    /// Attempts after which a change is dead; `None` where there is no keyspace for that.
+    /// The number of attempts after which a change becomes a dead letter, or `None` if there is no dead-letter keyspace.
     tries: Option<u32>,
-    /// By numbers in the order in which they were read.
+    /// The open changes, numbered in the order in which they were read.
     open: BTreeMap<u64, OpenChange>,
     numbered: u64,
     bytes: usize,
     keys: HashMap<Bytes, VecDeque<u64>>,
-    /// The oldest of each key.
+    /// The state of the oldest change of each key.
     turns: BTreeMap<u64, DeliveryState>,
-    /// As it would be if all that is read were done.
+    /// The progress that the slice would have if all changes read so far were done.
     pub(crate) read: Progress,
-    /// It is to be given back, and hands out nothing more.
+    /// Set if the slice is to be released. The window then delivers no more changes.
     pub(crate) is_surplus: bool,
     /// Whether the window contains the changes that an earlier holder of the slice parked.
     is_restored: bool,
@@ -152,17 +152,17 @@ impl Window {
         }
     }
 
-    /// Whether one more page is read.
+    /// Whether the window can take another page.
     pub(crate) fn has_room(&self) -> bool {
         self.is_restored && self.open.len() < CONSUMER_OPEN_MAX && self.bytes < CONSUMER_OPEN_BYTES
     }
 
-    /// Takes the page behind what is read. `whole_ms`: all that was written until then is read with it.
+    /// Adds the next page. If `whole_ms` is set, all changes written up to that time have now been read.
     pub(crate) fn add_page(&mut self, page: v1::ChangesReply, whole_ms: Option<u64>) {
         let before = std::mem::replace(&mut self.read.place, ResumePoint::Cursor(page.cursor));
         let before = Arc::new(before);
         for change in page.changes {
-            // A row may have been written long ago.
+            // An existing row may have been written long ago.
             if change.kind() != v1::ChangeKind::Row {
                 self.read.done_ms = Hlc(change.hlc).ms();
             }
@@ -174,7 +174,7 @@ impl Window {
         self.read.done_ms = whole_ms.unwrap_or(self.read.done_ms);
     }
 
-    /// Takes a dead letter once more.
+    /// Adds a dead letter for redelivery.
     pub(crate) fn add_letter(&mut self, sort: Bytes, change: v1::Change) {
         self.add(change, ChangeOrigin::Letter(sort));
     }
@@ -204,7 +204,7 @@ impl Window {
         self.open.insert(self.numbered, open);
     }
 
-    /// The changes whose turn it is, oldest first, with their numbers.
+    /// The changes that can be delivered now, oldest first, with their numbers.
     pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
         let turns = self.turns.iter().filter(|_| !self.is_surplus);
         let due = turns.filter(move |it| matches!(it.1, DeliveryState::Due(at) if *at <= now));
@@ -276,7 +276,7 @@ impl Window {
         self.recall_after(number);
     }
 
-    /// When a change is due, or late, next.
+    /// The next time at which a change becomes due or a delivery times out.
     pub(crate) fn next_turn(&self) -> Option<Duration> {
         let moment = |turn: &DeliveryState| match turn {
             DeliveryState::Due(at) if !self.is_surplus => Some(*at),
@@ -286,14 +286,14 @@ impl Window {
         self.turns.values().filter_map(moment).min()
     }
 
-    /// Whether somebody works on a change of it.
+    /// Whether any delivery is waiting for its acknowledgement.
     pub(crate) fn is_out(&self) -> bool {
         self.turns
             .values()
             .any(|it| matches!(it, DeliveryState::Out(_)))
     }
 
-    /// What has to be written to the dead letters, or deleted there.
+    /// The dead letters that must be written or deleted.
     pub(crate) fn chores(&self) -> impl Iterator<Item = DeadLetterWrite> {
         self.turns.iter().filter_map(|(number, turn)| {
             let why = match turn {
@@ -318,7 +318,7 @@ impl Window {
         })
     }
 
-    /// A chore is carried out.
+    /// Records that a dead letter was written or deleted.
     pub(crate) fn finish(&mut self, chore: &DeadLetterWrite) {
         self.read.dead += u64::from(chore.letter.is_some());
         self.close(chore.number);

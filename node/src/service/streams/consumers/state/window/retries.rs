@@ -6,8 +6,8 @@ use super::{ChangeOrigin, DeliveryState, Follower, Handle, Window};
 use crate::limits::CONSUMER_PAUSES;
 
 impl Window {
-    /// Takes an answer: done, or failed with perhaps a pause. `false` where the change is in a later attempt: its key must not go on
-    /// beside that. An answer that was taken before changes nothing.
+    /// Applies an acknowledgement: a success, or a failure with an optional pause. Returns `false` if the change has been delivered
+    /// again since, because its key must not advance during that delivery. A repeated acknowledgement has no effect.
     pub(crate) fn answer(
         &mut self,
         handle: Handle,
@@ -53,7 +53,7 @@ impl Window {
         true
     }
 
-    /// Takes back what was not answered in time; whether there was any.
+    /// Fails the deliveries that were not acknowledged in time. Returns whether there were any.
     pub(crate) fn expire(&mut self, now: Duration) -> bool {
         let late = self.turns.iter();
         let late = late.filter(|it| matches!(it.1, DeliveryState::Out(until) if *until <= now));
