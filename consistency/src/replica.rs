@@ -131,73 +131,73 @@ pub use status::{PeerStatus, Status, digest};
 pub(crate) use step::damaged;
 use step::{Turn, TurnBuffers};
 
-/// What a replica is told about itself.
+/// The settings with which a replica is opened.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Which node of the topology this is.
+    /// This node's ID in the topology.
     pub node: NodeId,
-    /// The cluster, unless the store holds a configuration.
+    /// The initial topology. A configuration in the store takes precedence.
     pub topology: Arc<Topology>,
-    /// The rules in force: [`Rules::default`] in the product.
+    /// The protocol rules to follow. Production uses [`Rules::default`].
     pub rules: Rules,
-    /// What logs keep.
+    /// The retention limits of the logs.
     pub retention: Retention,
 }
 
-/// What the opener found out about the store.
+/// The state of the store, as the caller found it at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// From the identity file; a fresh random one when data may be lost. Never zero.
+    /// The incarnation from the identity file, or a new random one if data may have been lost. Never zero.
     pub incarnation: u32,
-    /// Which start of the node this is: from [`next_start`], durable before the replica is opened.
+    /// The number of this startup, from [`next_start`]. It must be durable before the replica is opened.
     pub start: u64,
-    /// Whether the store is shorter than its own sequence file says, damaged, or gone.
+    /// Whether the store is missing, damaged, or behind its sequence file.
     pub lost: bool,
 }
 
 /// Why a replica could not be opened. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The topology does not name the node.
+    /// The node is not in the topology.
     #[error("node {} is not in the topology", .0.0)]
     UnknownNode(NodeId),
-    /// Records that must be whole are not.
+    /// A record that is needed at startup is damaged.
     #[error(transparent)]
     Damaged(#[from] Damaged),
 }
 
-/// What a timer is for. A timer whose cause is gone does nothing.
+/// The purpose of a timer. A timer does nothing if its cause no longer exists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
     Heartbeat,
-    /// Peers have said what they saw of this node's earlier starts, and what time it is, or had the time to.
+    /// Peers have reported their clocks and their records of this node's earlier runs, or the wait for them has ended.
     Answered,
-    /// Time for housekeeping.
+    /// Runs periodic maintenance.
     Maintenance,
-    /// Time to look at some deleted rows.
+    /// Continues tombstone collection.
     Collect,
     Deadline(JobId),
-    /// A session request has waited long enough locally.
+    /// A session request has waited locally for long enough to be forwarded.
     Forward(JobId),
-    /// An attempt on a row has lasted long enough.
+    /// A round of a strong write has timed out.
     Attempt(Row, u64),
-    /// A coordinator may try again.
+    /// The backoff of a row's coordinator has ended.
     Retry(Row),
-    /// A strong read has lasted long enough.
+    /// A round of a strong read has timed out.
     Read(u64),
-    /// Time to look after the logs of this region's writers.
+    /// Checks whether the logs of this region's writers need a seal.
     Seals,
-    /// Time to try once more to decide the next configuration.
+    /// Retries the consensus on the next configuration.
     Chain,
-    /// Time to go on with a move.
+    /// Continues rebalancing.
     Move,
-    /// Time to read some more rows, to compare them.
+    /// Reads the next rows for repair to compare.
     Repair,
-    /// Time to look at some more slots of earlier starts, from this key on.
+    /// Continues the scan for unsettled slots after a restart, from this key.
     Slots(Bytes),
 }
 
-/// What stays the same over a replica's life.
+/// The identity of this node, which is fixed until it restarts.
 #[derive(Clone, Debug)]
 struct LocalNode {
     node: NodeId,
@@ -222,7 +222,7 @@ impl LocalNode {
 #[derive(Debug)]
 pub struct Replica {
     me: LocalNode,
-    /// That of the configuration, where there is one.
+    /// The topology of the current configuration, or the initial topology if there is no configuration.
     topology: Arc<Topology>,
     rules: Rules,
     retention: Retention,
@@ -244,7 +244,7 @@ pub struct Replica {
     damage: Option<Damaged>,
     buffers: TurnBuffers,
 
-    // The state of each folder. Its fields are private to that folder.
+    // The state of each subsystem. Its fields are private to that subsystem.
     strong: strong::StrongState,
     eventual: eventual::EventualState,
     logs: logs::Logs,
@@ -254,10 +254,10 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens a replica over what the store holds.
+    /// Loads a replica from the store.
     ///
     /// # Errors
-    /// [`OpenError`] when the topology does not name the node or a record needed now is damaged.
+    /// [`OpenError`] if the node is not in the topology, or if a record that is needed at startup is damaged.
     pub fn open(
         config: Config,
         opened: Opened,
@@ -316,12 +316,12 @@ impl Replica {
         self.batches = batches;
     }
 
-    /// The durable store sequence: right after [`Replica::open`], what the store itself says.
+    /// The store sequence. Directly after [`Replica::open`], this is the value that was read from the store.
     pub fn store_sequence(&self) -> u64 {
         self.store_sequence
     }
 
-    /// Takes over the clock value of a message or an entry.
+    /// Merges the timestamp of a message or an entry into the local clock.
     fn take_clock(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
         if self.rules.broken(Mutant::FarClockAccepted) {
             self.clock.raise(remote);
@@ -333,8 +333,8 @@ impl Replica {
         }
     }
 
-    /// Raises this node's clock to the newest that a session has seen: what it writes is stamped later, and what it saw
-    /// expired stays so.
+    /// Advances the clock to the newest timestamp that a session has seen. The session's next writes then get later
+    /// timestamps, and the values that it saw as expired stay expired.
     fn take_up(&mut self, newest: Hlc) -> Result<(), Refusal> {
         let known = self.clock.adopt(newest);
         known.map_err(|_| {
@@ -345,12 +345,12 @@ impl Replica {
         })
     }
 
-    /// Whether a node is of this node's region.
+    /// Whether a node is in this node's region.
     fn is_near(&self, node: NodeId) -> bool {
         self.topology.region_of(node) == Some(self.me.region)
     }
 
-    /// Says something to a peer, or to this node itself once this step's writes are durable.
+    /// Sends a message to a peer or to this node itself, after the writes of this step.
     fn send(&mut self, turn: &mut Turn<'_>, to: NodeId, message: Message) {
         let envelope = self.envelope(turn, message);
         turn.say(Effect::Send { to, envelope });
@@ -370,8 +370,8 @@ impl Replica {
         }
     }
 
-    /// A fresh ballot above every one this node has seen or used: ballots are clock values, and the
-    /// clock never repeats, not even over a restart. The one that follows it is reserved with it.
+    /// Returns a ballot above all that this node has seen or used, and also reserves the following ballot. Ballots are clock
+    /// values, and the clock never repeats a value, even after a restart.
     fn fresh_ballot(&mut self, turn: &Turn<'_>) -> Ballot {
         let n = self.clock.tick(turn.now).0;
         self.clock.tick(turn.now);
@@ -381,7 +381,7 @@ impl Replica {
         }
     }
 
-    /// The name under which this node proposes.
+    /// The proposer ID in this node's ballots.
     fn own_proposer(&self) -> Origin {
         Origin {
             node: self.me.node,

@@ -17,7 +17,8 @@ use crate::topology::{Keyspace, Mixing, Topology, ValueType};
 
 const BUNDLE_LEVEL: &str = "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus";
 
-/// Whether the keyspace knows the command at this level, and every field is in its bounds. Of atomic writes `atomic` knows.
+/// Checks that the keyspace supports the command at this level, and that every field is within its limits. `atomic::check`
+/// handles atomic writes.
 pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusal> {
     let command = &request.command;
     let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
@@ -69,7 +70,7 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
 fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
     let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
     match (command, level) {
-        // Also where only strong writes are taken: whoever restores has them absorbed.
+        // Also allowed in a `strong_only` keyspace, where the restoring client then has strong operations absorb the rows.
         (Command::Merge(..), Level::Eventual) => Ok(()),
         (Command::Merge(..), Level::Session | Level::Strong) => refuse(
             Reason::LevelNotSupported,
@@ -154,7 +155,7 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a write of a bundle is within its bounds.
+/// Checks the limits of a write to a bundle.
 fn check_alteration(alteration: &Alteration) -> Result<(), Refusal> {
     let invalid = |message: String| Err(Refusal::not_applied(Reason::Invalid, message));
     let (writes, conditions) = (&alteration.writes, &alteration.conditions);
@@ -188,7 +189,7 @@ fn twice(registers: &[(Bytes, Option<Bytes>)]) -> bool {
     !registers.iter().all(|(sort, _)| named.insert(sort))
 }
 
-/// Whether a value is short enough to have siblings.
+/// Checks the size limit of a value in a `multi` keyspace.
 fn check_sibling(command: &Command) -> Result<(), Refusal> {
     let value = match command {
         Command::Put(_, value)

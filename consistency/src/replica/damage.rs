@@ -10,7 +10,8 @@ use super::Replica;
 use super::step::Turn;
 
 impl Replica {
-    /// Meets a damaged record: a row is fetched from a peer; the vote is lost when it was anything else.
+    /// Handles a damaged record, and returns the error for the client. A row is repaired from a peer. Any other damage stops
+    /// this node from voting.
     pub(crate) fn meet_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
         turn.note(Note::DamageMet);
         let help = match damage.family {
@@ -26,7 +27,7 @@ impl Replica {
         Refusal::not_applied(Reason::Damaged, message)
     }
 
-    /// This node finds that it has lost data, unless it knew.
+    /// Puts this node into the `lost` state, unless it is already in that state.
     pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
         let last_ping = self.sessions.newest_ping();
         self.membership.lose(turn, self.shards.keys(), last_ping);

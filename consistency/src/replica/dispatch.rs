@@ -42,7 +42,7 @@ use super::{Replica, Timer};
 use prefetch::BackgroundTask;
 
 impl Replica {
-    /// Takes up what an earlier start left, each on top of the one before.
+    /// Loads the state that earlier runs stored. Each call can depend on the calls before it.
     pub(super) fn restored(mut self, reader: &dyn Reader) -> Result<Replica, Damaged> {
         self.list_voters();
         self.restore_evictions(reader)?;
@@ -58,7 +58,7 @@ impl Replica {
         Ok(self)
     }
 
-    /// Feeds one event. Effects are appended in the order in which they must be carried out.
+    /// Handles one event. Appends the effects in the order in which the caller must execute them.
     pub fn step(&mut self, now: Now, event: Event, reader: &dyn Reader, effects: &mut Vec<Effect>) {
         self.take_step(now, None, event, reader, effects, None);
     }
@@ -129,8 +129,8 @@ impl Replica {
         self.stamp_dependencies(&mut effects[first..]);
     }
 
-    /// The time of a step. What a peer tells of its clock counts first: else the word that corrects this node's could be refused
-    /// for that.
+    /// Determines the time of a step. A peer's clock report is processed first. Otherwise, a wrong local clock could cause
+    /// this node to reject the heartbeat that would correct it.
     fn time_of(&mut self, now: Now, event: &Event) -> Now {
         if let Event::Received(envelope) = event
             && let Message::Heartbeat(heartbeat) = &envelope.message
@@ -138,7 +138,7 @@ impl Replica {
             && let Some(peer) = self.peers.get(&envelope.from)
         {
             let trip = peer.trip_of(heartbeat.echo, now.monotonic);
-            // Versions that do not tell their clocks stamp what they say with them.
+            // Older versions do not report their clock, so use the message's timestamp.
             let told = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,
@@ -153,10 +153,10 @@ impl Replica {
         now
     }
 
-    /// Writes what goes with every step, and hands the effects over.
+    /// Adds the writes that every step needs, and emits the step's effects.
     fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
         self.tally.count_later(turn.moved());
-        // A store from which anything was ever heard holds something: an empty one was lost.
+        // The first step always writes, so a node that peers have heard from can have an empty store only after a data loss.
         let begins = self.store_sequence == 0;
         if (turn.has_written() || turn.has_said() || begins || self.sessions.listens())
             && let Some((bound, urgent)) = self.clock.reserve()
@@ -191,7 +191,7 @@ impl Replica {
             ..
         } = envelope;
         if from == self.me.node {
-            // What an earlier start said to itself was said before it forgot everything.
+            // Ignore messages that this node sent to itself before a restart or in an earlier rebalancing stage.
             if envelope.start == self.me.start && envelope.configuration >= self.moves().since {
                 self.on_message(turn, from, hlc, envelope.message);
             }
@@ -206,7 +206,7 @@ impl Replica {
         }
         if let Err(ahead) = self.take_clock(hlc) {
             if self.time.is_unsure(turn.now.monotonic) {
-                // Perhaps it is this node's clock that is wrong: what others tell next decides.
+                // The local clock may be the wrong one. The next clock reports from peers will show that.
                 return;
             }
             turn.note(Note::ClockRefused);
@@ -248,7 +248,7 @@ impl Replica {
                 more,
             } => self.on_entries(turn, from, shard, runs, statements, more),
             Message::Forward { id, start, request } => {
-                // Meant for an earlier start, which may have served it: a request must not be served twice.
+                // Ignore a request that was sent to an earlier run, which may already have served it.
                 if start == self.me.start {
                     self.on_forward(turn, from, id, request);
                 }
@@ -280,7 +280,7 @@ impl Replica {
         }
     }
 
-    /// Runs the timers that are due. If there is a list of `tasks`, it takes the timers that scan the store.
+    /// Runs the timers that are due. If `tasks` is given, the timers that scan the store are added to it instead.
     fn run_timers(&mut self, turn: &mut Turn<'_>, mut tasks: Option<&mut Vec<BackgroundTask>>) {
         while let Some((at, _)) = self.timers.first()
             && *at <= turn.now.monotonic
@@ -331,7 +331,7 @@ impl Replica {
         self.schedule_maintenance(turn);
     }
 
-    /// Does what follows from the news that wings have left, and from what that brings about.
+    /// Handles the internal events that subsystems have queued, including any that the handlers queue.
     fn process_internal_events(&mut self, turn: &mut Turn<'_>) {
         while let Some(event) = turn.next_internal_event() {
             match event {

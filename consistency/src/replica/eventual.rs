@@ -44,7 +44,7 @@ use crate::clock::Hlc;
 
 use super::pending::JobId;
 
-/// What is remembered of local writes beside their entries.
+/// The in-memory state of eventual and session writes, apart from their log entries.
 #[derive(Debug)]
 pub(super) struct EventualState {
     /// Writes that wait for other nodes' shares of a quota.
@@ -54,7 +54,7 @@ pub(super) struct EventualState {
 }
 
 impl EventualState {
-    /// At a start: requests issued before this clock value may have been taken and forgotten.
+    /// Creates the state at startup. An earlier run may have accepted any request that was issued before `clock`.
     pub(super) fn new(clock: Hlc) -> EventualState {
         EventualState {
             takers: escrow::ShareWaiters::new(),
@@ -63,12 +63,12 @@ impl EventualState {
         }
     }
 
-    /// The requests that were taken, to be told what became of some.
+    /// The deduplication state, for other subsystems to update.
     pub(super) fn recent_mut(&mut self) -> &mut retries::RecentRequests {
         &mut self.recent
     }
 
-    /// A job has ended.
+    /// Removes the state of a job that has ended.
     pub(super) fn forget(&mut self, id: JobId) {
         self.takers.remove(&id);
     }

@@ -7,25 +7,26 @@ use crate::key::{NodeId, ShardId};
 
 use super::pending::JobId;
 
-/// Each is taken up once, however often it was told, and in this order.
+/// Queued events are handled in the order of these variants. An event that is queued twice is handled once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum InternalEvent {
-    /// This node has lost data, and votes no more.
+    /// This node has lost data and has stopped voting.
     VoteLost,
-    /// A peer has sent all that it holds of a shard.
+    /// A peer has sent all of its data for a shard.
     Fetched(NodeId, ShardId),
-    /// A shard's rows are being copied, though entries may have brought all of them meanwhile. Comparisons and collections wait for the end.
+    /// A shard transfer is in progress, although log entries may have made it unnecessary. Repair and tombstone collection
+    /// wait for it to end.
     StillCopied(ShardId),
-    /// Own entries of a shard count from now on.
+    /// Entries of this node have been committed in a shard.
     Committed(ShardId),
-    /// More is here of what others have written to a shard.
+    /// This node has received more of other nodes' writes to a shard.
     Progressed(ShardId),
-    /// The closed timestamp of a peer has risen in all shards.
+    /// The closed timestamp of a peer has advanced in all shards.
     ClosedFurther,
-    /// A job waits for nothing any more, and is served from its beginning.
+    /// A job has stopped waiting, and must be served again from the beginning.
     Ready(JobId),
-    /// A newer configuration is known: messages that were said under it can be read.
+    /// This node has learned a newer configuration, and can now process the messages that were sent under it.
     Configured,
-    /// A peer is to get a heartbeat now.
+    /// A heartbeat must be sent to a peer now.
     HeartbeatDue(NodeId),
 }

@@ -105,7 +105,7 @@ use crate::version::Origin;
 use super::shard::Uncommitted;
 use super::stored::read_meta;
 
-/// What is known of the logs of all shards together. Each shard keeps its own.
+/// The log state that spans all shards. The positions of each log are in its `Shard`.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     origins: origin::Origins,
@@ -123,22 +123,22 @@ impl Logs {
         })
     }
 
-    /// Own origins, oldest first.
+    /// This node's origins, oldest first.
     pub(super) fn origins(&self) -> &[Origin] {
         &self.origins.all
     }
 
-    /// The one that was taken in this start, if any.
+    /// The origin that was created since startup, if any.
     pub(super) fn fresh_origin(&self) -> Option<&Origin> {
         self.origins.all.last().filter(|_| self.origins.is_fresh)
     }
 
-    /// The own entries that are not committed in the region yet.
+    /// This node's entries that its region has not committed yet.
     pub(super) fn uncommitted(&self) -> &Uncommitted {
         &self.uncommitted
     }
 
-    /// Whether the own entries that nobody else has are as large as they may be.
+    /// Whether the entries that only this node has have reached the size limit.
     pub(super) fn is_backlog_full(&self) -> bool {
         self.weight.backlog_full
     }

@@ -20,42 +20,42 @@ use crate::version::{Origin, Seq};
 use super::tally::{StatementCursor, since};
 use super::trips::Trips;
 
-/// Forwarded requests whose numbers are remembered, so that a repeated message is not served twice.
+/// The number of forwarded requests that are remembered, so that a duplicate message is not served twice.
 const SERVED_KEPT: usize = 4096;
 
-/// A pull not answered for this long may be asked again.
+/// The time after which an unanswered pull may be repeated.
 const PULL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Heartbeats whose sending time is remembered, to measure echoes.
+/// The number of heartbeats whose sending time is remembered, to measure round trips from their echoes.
 const PINGS_KEPT: usize = 256;
 
-/// Up to when a peer's writes are known here.
+/// The time up to which this node has all of a peer's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct PeerClosedTimestamp {
-    /// Everything it wrote with a clock up to this is applied.
+    /// All of the peer's writes up to this timestamp are applied.
     pub(crate) hlc: Hlc,
-    /// Everything it had at this local time is applied; `None` before the first echo.
+    /// All writes that the peer had at this local time are applied. `None` before the first echo.
     pub(crate) fresh_at: Option<Duration>,
 }
 
-/// A shard in which entries the peer stated are still missing here.
+/// A shard in which this node lacks entries that the peer has announced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LaggingShard {
     pub(crate) stated: BTreeMap<Origin, Seq>,
-    /// The roster of its region without which that is not to be believed.
+    /// The roster version of the peer's region that this node must know before it relies on the announced positions.
     pub(crate) roster: Version,
-    /// What was known before those were stated.
+    /// The closed timestamp from before the announcement.
     pub(crate) known: PeerClosedTimestamp,
 }
 
-/// What a peer knows of our own logs, as its echoes prove.
+/// The positions of this node's logs that a peer has received, as its echoes prove.
 #[derive(Clone, Copy, Debug)]
 struct StatementProgress {
-    /// Everything before this place.
+    /// The peer has received the positions of all shards before this cursor.
     upto: StatementCursor,
-    /// Heartbeats from this one on brought it up to that place, if they stated a part only.
+    /// The first unconfirmed partial heartbeat, and the cursor at which it ended. An echo of it or of a later one confirms that cursor.
     part: Option<(u64, StatementCursor)>,
-    /// The newest heartbeat that stated a part only.
+    /// The newest partial heartbeat, which listed only some of the changed logs.
     newest_part: u64,
 }
 
@@ -70,7 +70,7 @@ impl Default for StatementProgress {
 }
 
 impl StatementProgress {
-    /// It may know nothing. An echo that is under way may still be of a heartbeat that stated a part.
+    /// Assumes that the peer knows nothing. Keeps `newest_part`, because an echo in flight may belong to a partial heartbeat.
     fn forget(&mut self) {
         *self = StatementProgress {
             newest_part: self.newest_part,
@@ -80,13 +80,13 @@ impl StatementProgress {
 
     fn sent_part(&mut self, ping: u64, next: StatementCursor) {
         self.newest_part = ping;
-        // Until one of them is echoed they all begin at the same place, and none ends before the first did.
+        // Until one is echoed, all partial heartbeats begin at the same cursor, and each reaches at least as far as the first.
         self.part.get_or_insert((ping, next));
     }
 
     fn echoed(&mut self, ping: u64) {
         if ping > self.newest_part {
-            // It stated all that had changed when it was made.
+            // A complete heartbeat lists all logs that had changed when it was sent.
             self.upto = self.upto.max(since(ping));
         } else if let Some((_, next)) = self.part.take_if(|(first, _)| ping >= *first) {
             self.upto = self.upto.max(next);
@@ -94,116 +94,116 @@ impl StatementProgress {
     }
 }
 
-/// What a pull is for; each purpose has its own allowance.
+/// The purpose of a pull. Each purpose has its own limit on pulls in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PullPurpose {
-    /// To catch up.
+    /// Anti-entropy is catching up.
     Repair,
-    /// A session waits.
+    /// A session is waiting for the entries.
     Session,
 }
 
-/// A pull under way.
+/// A pull in flight.
 #[derive(Clone, Copy, Debug)]
 struct Pull {
-    /// Which of ours to this peer it is.
+    /// The sequence number among the pulls sent to this peer.
     number: u64,
-    /// Since when its answer is waited for: when it was asked for, or when one that was asked for before it was answered.
+    /// The start of the timeout: the time when this pull was sent, or when an earlier pull was answered.
     since: Duration,
     purpose: PullPurpose,
 }
 
-/// One peer.
+/// The state of one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) region: RegionId,
-    /// Shards both hold.
+    /// The shards that both nodes store.
     pub(crate) shared: Vec<ShardId>,
     pub(crate) up: bool,
-    /// When its stream broke.
+    /// When the connection was lost.
     pub(crate) gone_at: Duration,
     pub(crate) heard_at: Option<Duration>,
-    /// When the newest heartbeat of ours was sent that it echoed: proof that both directions work.
+    /// The sending time of the newest heartbeat that the peer has echoed. An echo proves that both directions work.
     pub(crate) answered_at: Option<Duration>,
     pub(crate) trips: Trips,
-    /// Its round trip to its nearest majority of regions, as it says.
+    /// The round-trip time from the peer to its nearest majority of regions, as the peer reports it.
     pub(crate) quorum: Option<Duration>,
-    /// The peer's start and incarnation its newest message came from; 0 before the first.
+    /// The start number and incarnation in the peer's newest message, or 0 before the first message.
     pub(crate) start: u64,
     pub(crate) incarnation: u32,
-    /// The lowest start whose messages are taken.
+    /// The lowest start number whose messages are accepted.
     pub(crate) fence: u64,
-    /// The highest store sequence seen in starts before this one.
+    /// The highest store sequence seen in the peer's earlier runs.
     pub(crate) seen_before: u64,
-    /// The highest store sequence seen at all, and whether that is written down.
+    /// The highest store sequence seen in any run, and whether that value is stored.
     pub(crate) seen_sequence: u64,
     pub(crate) seen_stored: bool,
-    /// Whether it told of its store in its present start.
+    /// Whether the peer has reported its store sequence in its current run.
     pub(crate) told: bool,
     pub(crate) votes: bool,
     pub(crate) lost: bool,
-    /// It saw no more of this node than its store holds.
+    /// Whether the peer has answered this node's startup check.
     pub(crate) has_answered: bool,
-    /// When it was asked for that last.
+    /// When this node last sent the startup check to the peer.
     pub(crate) asked_at: Duration,
-    /// It had lost data itself when it said so.
+    /// Whether the peer had itself lost data when it answered.
     pub(crate) answered_lost: bool,
-    /// Though it lost data, what its region decided about logs it knows.
+    /// Whether the peer still knows where its region decided that logs end, although it has lost data.
     pub(crate) remembers: bool,
-    /// Whether it has merged in what it had written before its region's last eviction was known there.
+    /// Whether the peer has merged its late writes from its region's last eviction.
     pub(crate) merged: bool,
-    /// The evicted nodes that its last heartbeat called settled (`membership/rejoin/stores/settled.rs`).
+    /// The evicted nodes that the peer's last heartbeat reported as settled (`membership/rejoin/stores/settled.rs`).
     pub(crate) settled: Vec<Renewed>,
-    /// The newest stage of a move that it has done, and the name of its store, as it says.
+    /// The newest rebalancing stage that the peer reports as completed.
     pub(crate) stage_done: u64,
-    /// Up to when it has applied everything, as its last heartbeat said.
+    /// The time up to which the peer has applied all writes, according to its last heartbeat.
     pub(crate) applied: Option<Hlc>,
     pub(crate) store: StoreName,
-    /// The number and arrival of its newest heartbeat.
+    /// The number and arrival time of the peer's newest heartbeat.
     pub(crate) last_ping: Option<(u64, Duration)>,
-    /// Our heartbeats under way: number and sending time.
+    /// The number and sending time of each heartbeat in flight to the peer.
     pub(crate) pings: VecDeque<(u64, Duration)>,
-    /// Our newest heartbeat it echoed in its present start.
+    /// The newest heartbeat that the peer has echoed in its current run.
     pub(crate) echoed: u64,
-    /// Which of our own logs it knows.
+    /// The positions of this node's logs that the peer has received.
     stated: StatementProgress,
-    /// Whether it understands heartbeats that state a part of the logs.
+    /// Whether the peer supports partial heartbeats, which list only some of the logs.
     pub(crate) takes_more: bool,
-    /// Our newest heartbeat sent to it.
+    /// The newest heartbeat that was sent to the peer.
     pub(crate) pinged: u64,
     pub(crate) heartbeat_at: Duration,
     pub(crate) heartbeat_sent_at: Duration,
     pub(crate) digest_sent_at: Option<Duration>,
     pub(crate) busy_until: Duration,
-    /// Pushes to it since our newest heartbeat, also those that could not be sent.
+    /// The number of pushes to the peer since that heartbeat, including those that could not be sent.
     pub(crate) pushed: u64,
-    /// Whether its newest heartbeat stated all its logs: else no push says more of them.
+    /// Whether the peer's newest heartbeat was complete. If it was not, pushes cannot advance the closed timestamp.
     whole: bool,
-    /// Its pushes taken since its newest heartbeat, without a gap.
+    /// The number of consecutive pushes received since the peer's newest heartbeat.
     followed: u64,
-    /// Those taken behind a gap, with what they complete: pushes that came over different neighbours pass each other.
+    /// Pushes that arrived after a gap, with their closed timestamps. Pushes through different relays can overtake each other.
     early: BTreeMap<u64, Hlc>,
     pub(crate) known: PeerClosedTimestamp,
     pub(crate) behind: BTreeMap<ShardId, LaggingShard>,
-    /// Delegations in a row on whose way it was and that were not answered in time.
+    /// The number of consecutive delegations through this peer that have timed out.
     pub(crate) missed: u8,
-    /// Until when no group is delegated to it.
+    /// The time until which no batch is delegated to the peer.
     pub(crate) shunned_until: Duration,
-    /// When one of the two last did not believe the other's clock.
+    /// When one of the two nodes last rejected the other's clock.
     pub(crate) clock_disputed_at: Option<Duration>,
     pub(crate) exchange_at: Duration,
-    /// Digests of the logs' ends in the shards both hold, by groups of shards.
+    /// The digests of the version vectors of the shared shards, one per group of shards.
     pub(crate) digests: [u64; EXCHANGE_GROUPS],
-    /// Shards in which a log moved here since both had applied the same.
+    /// Shards whose local logs have changed since both nodes last had equal digests.
     pub(crate) not_agreed: BTreeSet<ShardId>,
     pulls: BTreeMap<ShardId, Pull>,
-    /// Pulls begun so far.
+    /// The number of pulls sent so far.
     pulled: u64,
-    /// Shards in which it is ahead and that are not pulled yet, with by how much.
+    /// Shards in which the peer is ahead and that are not being pulled yet, each with the number of missing entries.
     lags: BTreeMap<ShardId, Seq>,
-    /// The last shard whose vectors it was shown in an exchange.
+    /// The last shard whose version vector was sent to the peer in an exchange.
     pub(crate) shown: Option<ShardId>,
-    /// The newest requests it forwarded in its present start.
+    /// The numbers of the newest requests that the peer has forwarded in its current run.
     served: BTreeSet<u64>,
     /// Whether it has reported a shutdown since its latest startup.
     pub(crate) is_stopping: bool,
@@ -269,7 +269,7 @@ impl Peer {
         }
     }
 
-    /// Both hold these shards from now on. Their digests are to be counted anew.
+    /// Replaces the list of shared shards. The caller must then recompute the digests.
     pub(crate) fn share(&mut self, shared: Vec<ShardId>) {
         let is_shared = |shard: &ShardId| shared.binary_search(shard).is_ok();
         self.behind.retain(|shard, _| is_shared(shard));
@@ -279,7 +279,7 @@ impl Peer {
         self.shared = shared;
     }
 
-    /// It did not answer a delegation in time; whether it is shunned for that from now on.
+    /// Records a delegation that timed out. Returns whether delegations now avoid this peer.
     pub(crate) fn miss(&mut self, now: Duration) -> bool {
         self.missed = self.missed.saturating_add(1);
         let shunned = self.missed >= DELEGATE_MISSES_MAX;
@@ -289,13 +289,13 @@ impl Peer {
         shunned
     }
 
-    /// It answered a delegation, however late.
+    /// Records that the peer answered a delegation, even if the answer was late.
     pub(crate) fn answers(&mut self) {
         self.missed = 0;
         self.shunned_until = Duration::ZERO;
     }
 
-    /// Whether a forwarded request is new; older ones than are remembered count as known.
+    /// Records a forwarded request, and returns whether it is new. A request that is older than all remembered ones counts as a duplicate.
     pub(crate) fn first_forward(&mut self, number: u64) -> bool {
         let full = self.served.len() >= SERVED_KEPT;
         if full && self.served.first().is_some_and(|oldest| number < *oldest) {
@@ -308,7 +308,7 @@ impl Peer {
         first
     }
 
-    /// A new start of the peer: its numbers and our conversation begin again.
+    /// Resets the state that belonged to the peer's previous run, after the peer has restarted.
     pub(crate) fn begin_start(&mut self, start: u64) {
         self.seen_before = self.seen_before.max(self.seen_sequence);
         self.start = start;
@@ -319,7 +319,7 @@ impl Peer {
         self.forget_conversation();
     }
 
-    /// What was seen of its starts and stores.
+    /// The start numbers and store sequences that this node has seen from the peer.
     pub(crate) fn seen(&self) -> Seen {
         Seen {
             fence: self.fence,
@@ -329,7 +329,7 @@ impl Peer {
         }
     }
 
-    /// Another node has seen this of it; whether that is news.
+    /// Merges another node's record of this peer. Returns whether the local record changed.
     pub(crate) fn see(&mut self, told: Seen) -> bool {
         let before = self.seen();
         if told.start > self.start {
@@ -344,19 +344,19 @@ impl Peer {
         self.seen() != before
     }
 
-    /// Whether messages are believed to get through both ways.
+    /// Whether messages have recently arrived in both directions.
     pub(crate) fn reachable(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         let recent = |at: Option<Duration>| at.is_some_and(|at| now <= at + silent);
         self.up && recent(self.heard_at) && recent(self.answered_at)
     }
 
-    /// Whether its votes may be counted on: it answers, votes, and agrees on the time.
+    /// Whether the peer can contribute to a quorum: it is reachable, it votes, and the clocks agree.
     pub(crate) fn is_voting(&self, now: Duration) -> bool {
         self.reachable(now) && self.votes && !self.clock_disputed(now)
     }
 
-    /// Whether nothing was heard of it for so long that it is taken for dead.
+    /// Whether the peer has been silent or disconnected for so long that it is presumed dead.
     pub(crate) fn is_gone(&self, now: Duration) -> bool {
         let ms = Duration::from_millis;
         match self.up {
@@ -365,25 +365,25 @@ impl Peer {
         }
     }
 
-    /// Whether it said something within this time, over a stream that stands.
+    /// Whether the peer is connected and has sent a message within the given time.
     pub(crate) fn was_heard(&self, now: Duration, within: Duration) -> bool {
         self.up && self.heard_at.is_some_and(|at| now < at + within)
     }
 
-    /// Whether the peer disputes our clock, or we its.
+    /// Whether one of the two nodes has recently rejected the other's clock.
     pub(crate) fn clock_disputed(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         self.clock_disputed_at.is_some_and(|at| now < at + silent)
     }
 
-    /// The round trip, measured or assumed.
+    /// The measured round-trip time, or a default before the first measurement.
     pub(crate) fn round_trip(&self) -> Duration {
         self.trips
             .average()
             .unwrap_or(Duration::from_millis(ROUND_TRIP_UNKNOWN_MS))
     }
 
-    /// Up to when the peer's writes to a shard are known here.
+    /// The peer's closed timestamp for one shard.
     pub(crate) fn known(&self, shard: ShardId) -> PeerClosedTimestamp {
         match self.behind.get(&shard) {
             Some(behind) => behind.known,
@@ -391,7 +391,7 @@ impl Peer {
         }
     }
 
-    /// What it stated of a shard and is missing here; `before` was known when it did.
+    /// Returns the lag of a shard. If the shard was not lagging, its closed timestamp stays at `before`.
     pub(crate) fn behind_in(
         &mut self,
         shard: ShardId,
@@ -404,13 +404,13 @@ impl Peer {
         })
     }
 
-    /// Up to when its writes to every shard are known here.
+    /// The peer's lowest closed timestamp across all shards.
     pub(crate) fn known_everywhere(&self) -> Hlc {
         let behind = self.behind.values().map(|behind| behind.known.hlc);
         behind.fold(self.known.hlc, Ord::min)
     }
 
-    /// Its writes to every shard are known up to this and no further, until its next heartbeat.
+    /// Sets the peer's closed timestamp in all shards, and holds it there until the peer's next heartbeat.
     pub(crate) fn know_only(&mut self, hlc: Hlc) {
         let fresh_at = None;
         (self.known, self.whole) = (PeerClosedTimestamp { hlc, fresh_at }, false);
@@ -419,7 +419,7 @@ impl Peer {
         }
     }
 
-    /// Its writes to no shard are known beyond this.
+    /// Lowers the peer's closed timestamp to at most `hlc` in all shards.
     pub(crate) fn know_at_most(&mut self, hlc: Hlc) {
         let behind = self.behind.values_mut().map(|it| &mut it.known);
         for known in behind.chain([&mut self.known]).filter(|it| it.hlc > hlc) {
@@ -430,25 +430,25 @@ impl Peer {
         }
     }
 
-    /// What it has stated of its logs counts no more: it is to state them all again.
+    /// Discards the log positions that the peer has announced, so that it must list all its logs again.
     pub(crate) fn forget_stated(&mut self) {
         self.know_only(self.known_everywhere());
         self.behind.clear();
         self.last_ping = None;
     }
 
-    /// From where on our logs are to be stated to it.
+    /// The cursor from which the next heartbeat to the peer lists this node's logs.
     pub(crate) fn stated(&self) -> StatementCursor {
         self.stated.upto
     }
 
-    /// It knows nothing of our heartbeats.
+    /// Assumes that the peer has received none of this node's heartbeats.
     pub(crate) fn forget_echo(&mut self) {
         self.echoed = 0;
         self.stated.forget();
     }
 
-    /// Remembers a heartbeat as sent, and where the next one has to go on if this one does not state all our logs.
+    /// Records a sent heartbeat. For a partial heartbeat, `goes_on` is the cursor at which the next one must continue.
     pub(crate) fn sent_ping(&mut self, ping: u64, goes_on: Option<StatementCursor>, now: Duration) {
         self.pinged = ping;
         if let Some(next) = goes_on {
@@ -462,7 +462,7 @@ impl Peer {
         self.heartbeat_sent_at = now;
     }
 
-    /// The place of the next push.
+    /// Assigns the next position in the sequence of pushes to this peer.
     pub(crate) fn next_place(&mut self, complete: Hlc) -> Place {
         self.pushed += 1;
         Place {
@@ -472,12 +472,12 @@ impl Peer {
         }
     }
 
-    /// Something that was to be pushed is left out: what is pushed later shows a gap.
+    /// Skips a push number, so that the peer sees a gap where entries were omitted.
     pub(crate) fn skip_push(&mut self) {
         self.pushed += 1;
     }
 
-    /// Its heartbeat was processed: what it states is known to be missing here, or here.
+    /// Records a processed heartbeat. Each entry that it announced is now either present or tracked as missing.
     pub(crate) fn believe(&mut self, ping: u64, whole: bool, now: Duration) {
         self.last_ping = Some((ping, now));
         self.whole = whole;
@@ -485,8 +485,8 @@ impl Peer {
         self.early.clear();
     }
 
-    /// A push of its was applied. If nothing is missing between its newest heartbeat and the push, its
-    /// entries of all shards are here up to what the push says; `true` when that is news.
+    /// Records an applied push. If no push is missing since the peer's newest heartbeat, this advances the peer's closed
+    /// timestamp in all shards. Returns whether it advanced.
     pub(crate) fn follow(&mut self, place: Place, over_gaps: bool) -> bool {
         let heard = self.whole && self.last_ping.map(|(ping, _)| ping) == Some(place.after);
         if !self.votes || !(heard || over_gaps) || place.number <= self.followed {
@@ -509,8 +509,8 @@ impl Peer {
         news
     }
 
-    /// Takes an echo: when that heartbeat was sent. What an earlier start of ours sent is none of ours: what changed since it is
-    /// not known.
+    /// Processes an echo, and returns the sending time of the echoed heartbeat. Ignores a heartbeat from an earlier run of
+    /// this node, because the changes since that heartbeat are not known.
     pub(crate) fn take_echo(
         &mut self,
         ping: u64,
@@ -520,7 +520,7 @@ impl Peer {
         if !same_start(ping, self.pinged) {
             return None;
         }
-        // Its link broke, and a late heartbeat was the first that it read then: it takes none that builds on a later one.
+        // After a reconnection, the peer first read a delayed heartbeat. It now ignores any heartbeat that builds on a later one.
         if ping < self.echoed {
             self.forget_echo();
         }
@@ -531,14 +531,14 @@ impl Peer {
         }
         let (_, sent_at) = *self.pings.front().filter(|(p, _)| *p == ping)?;
         self.answered_at = self.answered_at.max(Some(sent_at));
-        // It took what was sent since, and this came from it.
+        // The peer accepted a heartbeat from after the clock dispute, and this node accepted the echo, so the dispute is over.
         self.clock_disputed_at = self.clock_disputed_at.filter(|at| *at >= sent_at);
         let trip = (now - sent_at).saturating_sub(held);
         self.trips.take(sent_at, now, trip);
         Some(sent_at)
     }
 
-    /// How long ago a heartbeat with this echo left it at most; assumed where it echoes nothing.
+    /// An upper bound for the transit time of a heartbeat with this echo. Returns a default if there is no usable echo.
     pub(crate) fn trip_of(&self, echo: Option<Echo>, now: Duration) -> Duration {
         let sent = |echo: Echo| {
             let (_, sent_at) = self.pings.iter().find(|(ping, _)| *ping == echo.ping)?;
@@ -548,7 +548,7 @@ impl Peer {
         echo.and_then(sent).unwrap_or(assumed)
     }
 
-    /// A new life of the peer, or of the link: what was relative to its memory starts over.
+    /// Resets the state that depends on the peer's memory, after the peer has restarted or reconnected.
     pub(crate) fn forget_conversation(&mut self) {
         self.last_ping = None;
         self.forget_echo();
@@ -557,20 +557,20 @@ impl Peer {
         self.stop_pulling();
     }
 
-    /// The peer is ahead in a shard: it is pulled when its turn comes.
+    /// Queues a pull of a shard in which the peer is ahead.
     pub(crate) fn lags_in(&mut self, shard: ShardId, lag: Seq) {
         if self.lags.len() < LAGS_PER_PEER_MAX || self.lags.contains_key(&shard) {
             self.lags.insert(shard, lag);
         }
     }
 
-    /// Whether it is ahead in a shard that is not pulled from it yet.
+    /// Whether a pull of this shard is queued.
     pub(crate) fn is_ahead_in(&self, shard: ShardId) -> bool {
         self.lags.contains_key(&shard)
     }
 
-    /// The shards that it was just asked for, to catch up. Half as long as it has for the answer: if none comes, others have their turn
-    /// before it is asked again.
+    /// The shards that anti-entropy has recently requested from this peer. A pull counts for half of its timeout, so that
+    /// other peers are tried before an unresponsive peer is asked again.
     pub(crate) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
         let pulls = self.pulls.iter().filter(move |(_, pull)| {
             pull.purpose == PullPurpose::Repair && now < pull.since + PULL_PATIENCE / 2
@@ -578,7 +578,7 @@ impl Peer {
         pulls.map(|(shard, _)| *shard)
     }
 
-    /// The shard with the largest lag that is not one of these, if one more pull may be under way.
+    /// Dequeues the shard with the largest lag that is not in `but`, if the limit allows another pull.
     pub(crate) fn next_lag(&mut self, now: Duration, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         if !self.may_pull(now, PullPurpose::Repair) {
             return None;
@@ -601,7 +601,7 @@ impl Peer {
         }
     }
 
-    /// Counts a pull as under way; `false` when it must not begin now, or has begun.
+    /// Records a pull as in flight. Returns `false` if the limit is reached or the shard is already being pulled.
     pub(crate) fn begin_pull(
         &mut self,
         shard: ShardId,
@@ -621,8 +621,7 @@ impl Peer {
         true
     }
 
-    /// A pull was answered: what it was for. Answers come in the order of the questions, so that those to what was asked for
-    /// later are still on their way, however long this one took.
+    /// Completes a pull, and returns its purpose. Replies arrive in the order of the requests, so the timeouts of later pulls start again.
     pub(crate) fn end_pull(&mut self, shard: ShardId, now: Duration) -> Option<PullPurpose> {
         let ended = self.pulls.remove(&shard)?;
         for pull in self.pulls.values_mut() {
@@ -633,31 +632,30 @@ impl Peer {
         Some(ended.purpose)
     }
 
-    /// Nothing asked for will be answered any more.
+    /// Discards all queued pulls and all pulls in flight, because no replies will arrive.
     pub(crate) fn stop_pulling(&mut self) {
         self.pulls.clear();
         self.lags.clear();
     }
 
-    /// Whether a heartbeat was sent so recently that an urgent one need not be answered yet.
+    /// Whether a heartbeat was sent so recently that an urgent heartbeat needs no answer yet.
     pub(crate) fn just_sent(&self, now: Duration) -> bool {
         now < self.heartbeat_sent_at + Duration::from_millis(HEARTBEAT_BUSY_MS / 4)
     }
 }
 
-/// Bits of a conversation's number that count within one start: enough for a million a second over
-/// twelve days. The 24 bits above name the start.
+/// The low bits of a round, job or heartbeat number, which count within one run. They allow a million numbers per second for
+/// twelve days. The upper 24 bits identify the run.
 const NUMBER_BITS: u32 = 40;
 
-/// Where a start begins to number its conversations and requests, so that an answer to an earlier start
-/// fits none of this one. The lowest 24 bits of start numbers are as good as random: that two starts between
-/// which an answer was under way have the same is one chance in 16 million.
+/// The first round, job and heartbeat number of a run, chosen so that a reply to an earlier run does not match a current request. The low
+/// 24 bits of a start number are effectively random, so two runs collide with a probability of 1 in 16 million.
 pub(crate) fn first_number(start: u64) -> u64 {
-    // Shifting drops the start's higher bits.
+    // The shift discards the high bits of the start number.
     start << NUMBER_BITS
 }
 
-/// Whether two numbers of conversations are of one start.
+/// Whether two round, job or heartbeat numbers belong to the same run.
 fn same_start(one: u64, other: u64) -> bool {
     one >> NUMBER_BITS == other >> NUMBER_BITS
 }
@@ -692,7 +690,7 @@ mod tests {
         stated.echoed(5);
         assert_eq!(stated.upto, mark(7), "both stated at least that");
         stated.sent_part(6, mark(9));
-        // The link breaks, and the echo comes over the next one.
+        // The connection breaks, and the echo arrives on the next connection.
         stated.forget();
         stated.echoed(6);
         assert_eq!(stated.upto, since(0), "it stated a part only");

@@ -15,50 +15,50 @@ use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::version::Dot;
 
-/// An open request's number at this replica.
+/// The ID of a request in progress on this replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct JobId(pub(super) u64);
 
-/// Who waits for the outcome.
+/// The recipient of a job's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Requester {
     /// A client of this node.
     Client(OpId),
-    /// A peer that forwarded the request, under its number for it.
+    /// A peer that forwarded the request, and the peer's number for the request.
     Peer(NodeId, u64),
-    /// Nobody: the replica recovers an orphaned value.
+    /// There is no recipient. The replica is recovering an unsettled row.
     Recovery,
 }
 
-/// How far a request came: decides what a passed deadline means.
+/// The progress of a job, which determines the error at its deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum JobStage {
-    /// Nothing of it left this replica or was written.
+    /// Nothing has been written or sent to another node.
     Clean,
-    /// It waits for its session's causes.
+    /// The job is waiting for the writes in its session token.
     Session,
-    /// It may have taken effect.
+    /// The request may have taken effect.
     Begun,
 }
 
-/// The open requests. Boxed: a map moves what it holds about, and a job has some hundred bytes.
+/// The requests in progress. Jobs are boxed because they have several hundred bytes, and the map moves its values.
 pub(crate) type Jobs = BTreeMap<JobId, Box<Job>>;
 
-/// An open request.
+/// A request in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     pub(crate) requester: Requester,
     pub(crate) request: Request,
     pub(crate) stage: JobStage,
-    /// Round trips between regions paid so far.
+    /// The number of round trips between regions so far.
     pub(crate) round_trips: u8,
-    /// Whether it may still be forwarded.
+    /// Whether the request may still be forwarded.
     pub(crate) may_forward: bool,
-    /// The own entry whose durability its reply waits for.
+    /// The local log entry that must be durable before the reply is sent.
     pub(crate) entry: Option<Dot>,
-    /// When it is to be forwarded unless it is served here before.
+    /// The time at which the request is forwarded if it has not been served here.
     pub(crate) forward_at: Option<Duration>,
-    /// The stage of a move that its token names.
+    /// The rebalancing stage in the request's session token.
     pub(crate) token_stage: u64,
     /// Whether its deadline timer is set and its client can cancel it.
     is_watched: bool,
@@ -109,7 +109,7 @@ impl Replica {
         self.set_timer(deadline, Timer::Deadline(id));
     }
 
-    /// Answers a job and forgets it. A job that is gone (cancelled, expired) gets no answer.
+    /// Sends the result of a job, and removes the job. Does nothing if the job was cancelled or has expired.
     pub(crate) fn finish(
         &mut self,
         turn: &mut Turn<'_>,
@@ -131,8 +131,8 @@ impl Replica {
                 self.name_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
-                // A session that this step woke may have been shown what this step writes. A refusal of
-                // what was never begun tells of nothing that could be lost.
+                // A read waits for the sync if it saw this step's own writes, as a resumed session can. An error for a
+                // request that never began reveals nothing that a crash could lose.
                 let waits = match &result {
                     Ok(reply) => {
                         // The answers to a proven strong read were durable when they left their acceptors.
@@ -152,7 +152,7 @@ impl Replica {
         }
     }
 
-    /// Forgets a job and everything that waits for it: an answer that comes later finds nobody.
+    /// Removes a job and all references to it, so that a late result is ignored.
     fn close_job(&mut self, id: JobId) -> Option<Box<Job>> {
         let job = self.jobs.remove(&id)?;
         let shard = job.request.command.shard();
@@ -172,7 +172,7 @@ impl Replica {
         Some(job)
     }
 
-    /// A job waits for an own entry no longer.
+    /// Removes a job from the replies that wait for a log entry.
     fn forget_waiting(&mut self, shard: ShardId, dot: Dot, job: JobId) {
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
@@ -186,7 +186,7 @@ impl Replica {
         }
     }
 
-    /// Refuses a job with nothing applied.
+    /// Fails a job with an error that guarantees that nothing was applied.
     pub(crate) fn refuse(
         &mut self,
         turn: &mut Turn<'_>,
@@ -204,7 +204,7 @@ impl Replica {
         }
     }
 
-    /// The deadline of a job has come.
+    /// Fails a job whose deadline has passed.
     pub(crate) fn on_deadline(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -241,21 +241,21 @@ impl Replica {
         self.finish(turn, id, Err(refusal));
     }
 
-    /// The client is gone.
+    /// Removes the job of a client that has stopped waiting.
     pub(crate) fn on_cancelled(&mut self, op: OpId) {
         if let Some(id) = self.clients.remove(&op) {
             self.close_job(id);
         }
     }
 
-    /// Time left to a job.
+    /// The time until a job's deadline.
     pub(crate) fn time_left(&self, id: JobId, now: Duration) -> Duration {
         self.jobs.get(&id).map_or(Duration::ZERO, |job| {
             job.request.deadline.saturating_sub(now)
         })
     }
 
-    /// The clock value a reply carries.
+    /// The timestamp to put into a reply.
     pub(crate) fn reply_hlc(&mut self, turn: &Turn<'_>) -> Hlc {
         self.clock.read(turn.now)
     }

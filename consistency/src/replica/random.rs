@@ -1,5 +1,5 @@
-//! A small generator for jitter and incarnations (`SplitMix64`, Steele et al. 2014): nothing that
-//! must be unpredictable is drawn from it.
+//! A small random number generator for jitter and incarnations (`SplitMix64`, Steele et al. 2014). Its output is
+//! predictable, so it must not be used for secrets.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A factor between 0.5 and 1.5.
+    /// Multiplies a duration by a random factor between 0.5 and 1.5.
     pub(crate) fn jitter(&mut self, around: Duration) -> Duration {
         let permille = 500 + self.next() % 1001;
         around * permille as u32 / 1000

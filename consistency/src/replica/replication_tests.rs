@@ -37,7 +37,7 @@ use crate::version::{Dot, Seq, Stamp, Tag};
 
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// A store in memory on which every write is durable at once.
+/// An in-memory store in which every write is durable immediately.
 #[derive(Default)]
 struct Disk(BTreeMap<(Family, Bytes), Bytes>);
 
@@ -64,7 +64,7 @@ impl Reader for Disk {
     }
 }
 
-/// Three regions with as many nodes each as asked for; node 0 is the replica under test.
+/// A cluster of three regions of equal size. Node 0 is the replica under test.
 struct Fixture {
     replica: Replica,
     disk: Disk,
@@ -73,7 +73,7 @@ struct Fixture {
     replies: BTreeMap<OpId, Result<Reply, Refusal>>,
     next_op: u64,
     pings: u64,
-    /// Keys and values that were written by family, bytes.
+    /// The bytes of keys and values that were written to each family.
     written: BTreeMap<Family, usize>,
 }
 
@@ -109,7 +109,7 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
         lost,
     };
     let mut replica = Replica::open(config, opened, start, now, disk).unwrap();
-    // It would wait for that before it writes.
+    // Report the peers' clocks, because the replica does not write until it knows them.
     for peer in replica.peers.keys() {
         let told = time::HeartbeatTime {
             clock_ms: now.wall_ms,
@@ -163,12 +163,12 @@ impl Fixture {
         self.sent.clear();
     }
 
-    /// Nobody says here what he saw of earlier starts, and no write waits for that.
+    /// Lets writes proceed without the peers' answers to the startup check.
     fn expect_no_answers(&mut self) {
         self.replica.membership.expect_no_answers();
     }
 
-    /// A peer answers that it saw nothing of earlier starts.
+    /// Delivers a peer's answer that it has seen no earlier run of this node.
     fn confirm_store(&mut self, from: u16) {
         let answer = Message::StartAnswer {
             seen: 0,
@@ -286,7 +286,7 @@ impl Fixture {
         })
     }
 
-    /// A first word of every peer; none of them votes yet, so that it says nothing of what they wrote.
+    /// Delivers a first heartbeat from every peer. The peers do not vote yet, so their closed timestamps do not advance.
     fn greet(&mut self) {
         for node in self.replica.peers.keys().copied().collect::<Vec<NodeId>>() {
             let mut greeting = self.heartbeat(node.0, false);
@@ -306,7 +306,7 @@ impl Fixture {
         *self.replica.logs.origins().last().unwrap()
     }
 
-    /// What was sent to a node since asked last.
+    /// Removes and returns the messages that were sent to a node.
     fn sent_to(&mut self, node: u16) -> Vec<Message> {
         let (to, rest) = std::mem::take(&mut self.sent)
             .into_iter()
@@ -473,7 +473,7 @@ fn what_one_peer_is_asked_for_another_is_asked_for_only_afterwards() {
     assert_eq!(bench.pulls_to(2), []);
     bench.receive(1, entries(&rows[0], vec![run(&rows[0], 1, 1, 1)], false));
     assert_eq!(bench.pulls_to(2), [rows[0].shard()]);
-    // One that does not answer holds nobody up, though it tells again and again that it is ahead.
+    // An unresponsive peer does not block pulls from others, even if it keeps reporting that it is ahead.
     bench.wait(1000);
     bench.sent.clear();
     bench.receive(1, ahead(&rows[1..], 1));
@@ -493,7 +493,7 @@ fn a_peer_that_answers_one_after_the_other_keeps_its_turn() {
     let second = row(1).unwrap();
     bench.receive(1, entries(second, vec![run(second, 1, 1, 1)], false));
     bench.wait(900);
-    // The third answer is on its way; the first one was passed by, and does not come any more.
+    // The third reply is still in flight. The first reply was overtaken, so it counts as lost.
     bench.receive(2, ahead(&rows, 1));
     assert_eq!(bench.pulls_to(2), [asked[0]]);
 }
@@ -552,7 +552,7 @@ fn a_pulled_run_applies_no_further_than_it_reaches() {
     assert_eq!(bench.held(row.shard()).applied(origin(1)), 1);
 }
 
-// --- the own log
+// --- the local log
 
 #[test]
 fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
@@ -623,7 +623,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
     let firsts: Vec<Seq> = appends.iter().map(|append| append.run.first).collect();
     assert_eq!(firsts, (1..=100).collect::<Vec<Seq>>());
 
-    // The link broke: what was under way is lost, and sent again piece by piece.
+    // After a reconnection, the entries that were in flight are sent again in chunks.
     bench.feed(Event::LinkDown(NodeId(1)));
     bench.feed(Event::LinkUp(NodeId(1)));
     let mut next = 1;
@@ -635,7 +635,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
         let bytes: usize = run.entries.iter().map(Bytes::len).sum();
         assert!(bytes <= PUSH_BYTES_MAX + 71_000);
         next += run.entries.len() as Seq;
-        // Of three replicas the other one stays silent, so its acknowledgement commits.
+        // One acknowledgement is a majority of three replicas, together with the writer.
         let (shard, origin, seq) = (row.shard(), run.origin, next - 1);
         bench.receive(1, acknowledgement(shard, origin, seq));
     }
@@ -723,7 +723,7 @@ fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
     assert_eq!(refusal.applied, crate::request::Applied::No);
     let logged = bench.held(row.shard()).logs[&bench.own_origin()].logged;
 
-    // A majority is back: there is room again.
+    // A majority responds again, which frees the memory.
     let (shard, origin) = (row.shard(), bench.own_origin());
     let seq = logged;
     bench.receive(1, acknowledgement(shard, origin, seq));
@@ -792,7 +792,7 @@ fn an_expired_session_makes_nobody_hurry() {
     assert!(!bench.replica.somebody_waits());
 }
 
-/// A forwarded session read and its number.
+/// Starts a session read and waits until it is forwarded. Returns the operation, the receiving node and the request's number.
 fn forwarded_read(bench: &mut Fixture, row: &Row) -> (OpId, u16, u64) {
     bench.greet();
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
@@ -874,7 +874,7 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
         .find(|row| {
             let shard = row.shard();
             let replicas = bench.replica.topology.replicas(shard);
-            // Its holder there is not the region's first node, which a tie would prefer.
+            // The shard's replica in region 1 must not be that region's first node, which would win a tie anyway.
             bench.replica.shards.contains_key(&shard) && replicas[&RegionId(1)][0] != NodeId(3)
         })
         .unwrap();
@@ -895,7 +895,7 @@ fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
     let complete = Hlc::from_ms(bench.now.wall_ms);
     bench.wait(5000);
 
-    // An entry of one shard is announced, and does not come.
+    // The peer announces an entry in one shard, but the entry does not arrive.
     let Message::Heartbeat(mut announced) = bench.heartbeat(1, false) else {
         panic!("a heartbeat")
     };
@@ -909,7 +909,7 @@ fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
     assert_eq!(bench.replica.closed_timestamp(first, NodeId(1)), complete);
     assert_eq!(bench.replica.closed_timestamp(second, NodeId(1)), complete);
 
-    // It comes: everything is known again, and still is after the next restart.
+    // The entry arrives. The closed timestamp advances, and survives the next restart.
     bench.receive(1, entries(&rows[1], vec![run(&rows[1], 1, 1, 1)], false));
     let Message::Heartbeat(mut listed) = bench.heartbeat(1, false) else {
         panic!("a heartbeat")

@@ -8,11 +8,11 @@ use crate::limits::BUNDLE_BYTES_MAX;
 use crate::request::{Answer, Found, Reason, Refusal, Reply};
 use crate::value::{Overflow, State, Unwritable};
 
-/// What a retry is told that names another level than it has.
+/// The error message for a retry whose level differs from that of the first attempt.
 pub(crate) const OTHER_LEVEL: &str =
     "a retry must use the same consistency level as the first attempt";
 
-/// What a reader is told of a row in this state, at this moment.
+/// The answer to a read of a row in this state, with expiry evaluated at the time `at`.
 pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
     let shown = state.filter(|state| !state.is_expired(at));
     let found = match shown {
@@ -27,7 +27,7 @@ pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusa
     })
 }
 
-/// What listings and change streams show of a state that has not expired.
+/// The value that listings and change streams show for a state that has not expired.
 pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
     Ok(match state {
         None => Found::Nothing,
@@ -46,7 +46,7 @@ pub(crate) fn found(state: Option<&State>) -> Result<Found, Overflow> {
     })
 }
 
-/// Lets a session know of an entry.
+/// Adds an entry's timestamp to the session token of a result.
 pub(crate) fn raise(result: &mut Result<Reply, Refusal>, region: RegionId, hlc: Hlc) {
     match result {
         Ok(reply) => reply.context.raise(region, hlc),
@@ -54,7 +54,7 @@ pub(crate) fn raise(result: &mut Result<Reply, Refusal>, region: RegionId, hlc: 
     }
 }
 
-/// The refusal of a request id that was issued at a moment that has not come yet.
+/// The error for a request ID whose issue time is in the future.
 pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
     Refusal::not_applied(
         Reason::Invalid,
@@ -64,12 +64,12 @@ pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
     )
 }
 
-/// The refusal of a counter that leaves its range.
+/// The error for a counter overflow.
 pub(crate) fn overflow(error: Overflow) -> Refusal {
     Refusal::not_applied(Reason::Overflow, error.to_string())
 }
 
-/// The refusal of a write that the row does not take.
+/// The error for a write that a multi-value register rejects.
 pub(crate) fn unwritable(error: Unwritable) -> Refusal {
     let reason = match error {
         Unwritable::TooMany => Reason::TooManySiblings,
@@ -78,7 +78,7 @@ pub(crate) fn unwritable(error: Unwritable) -> Refusal {
     Refusal::not_applied(reason, error.to_string())
 }
 
-/// The refusal of a write that would make a bundle too large.
+/// The error for a write that would make a bundle too large.
 pub(crate) fn bundle_full() -> Refusal {
     let message = format!(
         "the names and values in this bundle would exceed the limit of {BUNDLE_BYTES_MAX} bytes; delete some registers \

@@ -15,13 +15,14 @@ use super::shard::Watermarks;
 use super::step::Turn;
 
 impl Replica {
-    /// The row of the eventual view.
+    /// Reads a row of the eventual view.
     pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
         turn.decoded_row(row)
     }
 
-    /// Whether another replica's row may be one whose deletion is forgotten: its sender had `retired` less than this replica, and all
-    /// its writes were applied here. A replica that got its rows by a copy knows only what was retired, not what was forgotten.
+    /// Whether another replica's row may be a deleted row whose tombstone was collected. This is possible if the sender's
+    /// watermark `retired` is below the local one, and all writes to the row are below the local watermark too. The check
+    /// uses retirement rather than removal, because a shard transfer reports only the former.
     pub(crate) fn may_be_forgotten(&self, row: &Row, theirs: &Record, retired: Hlc) -> bool {
         let newest = theirs
             .touched
@@ -31,8 +32,8 @@ impl Replica {
             && !self.rules.broken(Mutant::CopyTakesForgotten)
     }
 
-    /// Joins another replica's row to the own one; `true` when that changed its state. What its sender had applied before it
-    /// retired rows, `retired`, it knows better: the own row may be what it has forgotten since.
+    /// Merges another replica's row into the local row, and returns whether its state changed. `retired` is the sender's watermark. A local
+    /// row that is not newer than the watermark is replaced, because the sender may have collected its tombstone.
     pub(crate) fn join_row(
         &mut self,
         turn: &mut Turn<'_>,
@@ -44,7 +45,7 @@ impl Replica {
         Ok(self.join_to(turn, row, before, theirs, retired))
     }
 
-    /// The same, where the own row was read already.
+    /// Like [`Replica::join_row`], for a local row that the caller has already read.
     pub(crate) fn join_to(
         &mut self,
         turn: &mut Turn<'_>,
@@ -55,10 +56,10 @@ impl Replica {
     ) -> bool {
         let chosen = theirs.chosen;
         let joined = match before.clone() {
-            // Whatever was written since wins over what is about to be forgotten.
+            // A write after the watermark wins over a tombstone that is about to be removed.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
-            // Who writes on top of what is retired here has a later clock. This is the same deletion, which its sender has not
-            // retired yet, or what a disk lost the deletion of.
+            // A write that follows a retired tombstone has a later timestamp. This row is therefore the same tombstone, not
+            // yet retired by its sender, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {
                 self.keep_loser(turn, row, &mine.state, &theirs.state);
@@ -80,7 +81,7 @@ impl Replica {
         before.is_none_or(|before| before.state != joined.state)
     }
 
-    /// Two states of a row meet here: if they are register writes that had not seen each other, the value that loses is kept.
+    /// If two states of a row are concurrent register writes, adds the losing value to the conflict log.
     pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
         let found = self.clock.moment(turn.now);
         if let Some(conflict) = Conflict::between(row, a, b, found) {
@@ -88,7 +89,7 @@ impl Replica {
         }
     }
 
-    /// A shard holds a row that may hold nothing since this moment.
+    /// Records that a shard has a row that is deleted or expires at the time `since`, so that tombstone collection visits the shard.
     pub(crate) fn note_deleted(&mut self, shard: ShardId, since: Hlc) {
         if let Some(held) = self.shards.get_mut(&shard)
             && held.deleted.is_none_or(|first| since < first)
@@ -98,7 +99,7 @@ impl Replica {
         }
     }
 
-    /// What stands in for forgotten rows was raised.
+    /// Sets and stores the watermarks of a shard.
     pub(crate) fn keep_watermarks(
         &mut self,
         turn: &mut Turn<'_>,

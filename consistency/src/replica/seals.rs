@@ -25,17 +25,17 @@ impl SealAttemptId {
     }
 }
 
-/// That of one writer. Every writer begins in the term [`Ballot::ZERO`].
+/// The seal state for one writer. Every writer begins in the term [`Ballot::ZERO`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Seal {
-    /// Nothing is taken under a lower ballot.
+    /// The highest promised ballot. Lower ballots are rejected.
     pub(crate) promised: Ballot,
-    /// The ballot under which the entries are held that are not applied yet.
+    /// The ballot under which this node stores the writer's unapplied entries.
     pub(crate) accepted: Ballot,
-    /// The newest ballot of the writer itself that is known to be chosen: its *term*.
+    /// The writer's *term*: its newest own ballot that is known to be chosen.
     pub(crate) term: Ballot,
-    /// The stage of a move in which this node has seen a ballot chosen. Of a peer's logs: one of somebody else, with nothing promised to
-    /// the writer since. Then this node *vouches* for it.
+    /// The rebalancing stage in which this node saw a ballot chosen. For a peer's logs, it is set only if another node
+    /// proposed that ballot and nothing has been promised to the writer since. This node then *vouches* for the writer.
     pub(crate) chosen_in: Option<u64>,
 }
 
@@ -51,13 +51,13 @@ impl Default for Seal {
 }
 
 impl Seal {
-    /// Whether entries of the term are taken.
+    /// Whether the term is still open for new entries.
     pub(crate) fn is_open(&self) -> bool {
         self.promised == self.term
     }
 }
 
-/// Those of a shard.
+/// The seal state for each writer of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Seals(pub(crate) BTreeMap<NodeId, Seal>);
 
@@ -73,7 +73,7 @@ impl Seals {
     }
 }
 
-/// The name under which a node seals logs, and under which a heartbeat names one that is vouched for. No log has it.
+/// The proposer ID that a node uses for seals. Heartbeats also use it to name a writer that they vouch for. No log has this origin.
 pub(crate) fn sealer(node: NodeId) -> Origin {
     Origin {
         node,
@@ -81,7 +81,7 @@ pub(crate) fn sealer(node: NodeId) -> Origin {
     }
 }
 
-/// A writer's term of this number.
+/// The ballot of a writer's term with the number `n`.
 pub(crate) fn term_of(writer: NodeId, n: u64) -> Ballot {
     match n {
         0 => Ballot::ZERO,

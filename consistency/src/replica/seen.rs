@@ -11,7 +11,7 @@ use super::Replica;
 use super::step::Turn;
 
 impl Replica {
-    /// Writes down what was seen of a peer.
+    /// Stores the start numbers and store sequences that this node has seen from a peer.
     pub(crate) fn store_seen(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.seen_stored = true;
@@ -19,14 +19,14 @@ impl Replica {
         }
     }
 
-    /// Writes down what was seen of a peer since it was written down last.
+    /// Like [`Replica::store_seen`], but only if the peer's store sequence has advanced since it was last stored.
     pub(crate) fn store_seen_of(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if self.peers.get(&node).is_some_and(|peer| !peer.seen_stored) {
             self.store_seen(turn, node);
         }
     }
 
-    /// Writes down every sequence seen since: at the latest with the commit entry that used the vote.
+    /// Stores the progress of all peers. This must happen no later than the log entry that relies on their votes.
     pub(crate) fn store_all_seen(&mut self, turn: &mut Turn<'_>) {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {

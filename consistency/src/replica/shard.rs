@@ -27,30 +27,30 @@ use super::pending::JobId;
 use super::seals::Seals;
 use super::tally::ShardTotals;
 
-/// How far one origin's log of a shard is held here.
+/// This node's positions in one origin's log of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LogState {
-    /// All entries up to here are in the log family, but for dropped ones.
+    /// All entries up to here are stored, except for the truncated ones.
     pub(crate) logged: Seq,
     /// All entries up to here are committed in their region and applied to the rows.
     pub(crate) applied: Seq,
-    /// The clock of the last applied entry.
+    /// The timestamp of the last applied entry.
     pub(crate) hlc: Hlc,
-    /// Entries up to here are not held: what they did is in the rows.
+    /// Entries up to here are truncated. The rows contain their effects.
     pub(crate) dropped: Seq,
-    /// About so many bytes the entries have that are held.
+    /// The approximate size of the entries that are not truncated.
     pub(crate) bytes: u64,
-    /// The term of its newest entries, as its writer said; only replicas of the writer's region know it.
+    /// The term of the newest entries, as the writer reported it. Only replicas in the writer's region know it.
     pub(crate) term: Version,
 }
 
 impl LogState {
-    /// Entries that are held.
+    /// The number of entries that are not truncated.
     pub(crate) fn held(&self) -> Seq {
         self.logged.saturating_sub(self.dropped)
     }
 
-    /// About so many bytes `entries` of them have.
+    /// Estimates the size in bytes of this many entries of the log.
     pub(crate) fn bytes_of(&self, entries: Seq) -> u64 {
         let all = u128::from(self.held().max(1));
         let part = u128::from(self.bytes) * u128::from(entries.min(self.held())) / all;
@@ -58,33 +58,33 @@ impl LogState {
     }
 }
 
-/// How far one origin's logs of neighbouring shards of a keyspace are held: index and state of each that has one.
+/// The stored positions of one origin's logs in a range of consecutive shards, each with its shard index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LogStates(pub(super) Vec<(u16, LogState)>);
 
-/// A local reply that waits until an own entry is durable in enough places.
+/// A reply that waits until a local log entry is durable in enough regions.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingReply {
     pub(crate) job: JobId,
-    /// Further regions wanted.
+    /// The number of other regions that must store the entry.
     pub(crate) ack_regions: u8,
     pub(crate) result: Result<Reply, Refusal>,
 }
 
-/// How far an own log was pushed to a replica of the region.
+/// How far a local log has been pushed to a neighbour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PushProgress {
-    /// Everything up to here was sent.
+    /// All entries up to here have been sent.
     pub(crate) upto: Seq,
-    /// Since when no acknowledgement of what is under way brought news.
+    /// The start of the retransmission timeout. Each acknowledgement of further entries resets it.
     pub(crate) waits_since: Duration,
 }
 
-/// Names and sizes of the own entries of all shards that are not committed in the region yet.
+/// The IDs and sizes of this node's uncommitted entries in all shards.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uncommitted {
     entries: BTreeMap<(Hlc, ShardId, Origin, Seq), usize>,
-    /// How many each log has.
+    /// The number of uncommitted entries in each log.
     logs: BTreeMap<(ShardId, Origin), usize>,
     bytes: usize,
 }
@@ -117,86 +117,84 @@ impl Uncommitted {
         );
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The logs that have some.
+    /// The logs that have uncommitted entries.
     pub(crate) fn logs(&self) -> Vec<(ShardId, Origin)> {
         self.logs.keys().copied().collect()
     }
 
-    /// The clock of the oldest.
+    /// The timestamp of the oldest uncommitted entry.
     pub(crate) fn oldest(&self) -> Option<Hlc> {
         self.entries.first_key_value().map(|((hlc, ..), _)| *hlc)
     }
 
-    /// Whether no more may be begun.
+    /// Whether the limit is reached, so that new writes must be rejected.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= UNCOMMITTED_ENTRIES_MAX || self.bytes >= UNCOMMITTED_BYTES_MAX
     }
 }
 
-/// What stands in for the rows of a shard that are forgotten.
+/// The upper bounds that replace a shard's collected tombstones and slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Watermarks {
-    /// Of the slots that were dropped.
+    /// The bound for the slots that were dropped.
     pub(crate) slots: Watermark,
-    /// Everything that was written up to this clock value is applied here: a row that was not changed since, and is absent, was
-    /// deleted.
+    /// All writes up to this timestamp are applied here. An absent row whose last write is not newer than this was deleted.
     pub(crate) retired: Hlc,
-    /// Rows up to this one are not here any more. Who has not retired them might send them.
+    /// Tombstones up to this timestamp have been removed. A replica that has not retired them could still send their rows.
     pub(crate) gone: Hlc,
 }
 
-/// How far the copy of a shard's rows has come.
+/// The progress of a transfer of a shard's rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RowCopy {
-    /// Who sent the last page, and when it came; not known after a restart.
+    /// The sender and arrival time of the last page, or `None` after a restart.
     pub(crate) from: Option<(NodeId, Duration)>,
-    /// The key of the last row that is here.
+    /// The key of the last row that was received.
     pub(crate) after: Bytes,
-    /// What all senders so far had applied.
+    /// The log positions that all senders so far had applied.
     pub(crate) ends: BTreeMap<Origin, (Seq, Hlc)>,
-    /// Up to when all senders so far had retired deleted rows.
+    /// The timestamp up to which all senders so far had retired tombstones.
     pub(crate) retired: Hlc,
 }
 
-/// One shard.
+/// The in-memory state of one shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     pub(crate) placement: Arc<Placement>,
-    /// The epoch of its voters.
+    /// The shard epoch, which every vote carries.
     pub(crate) epoch: ShardEpoch,
     pub(crate) logs: BTreeMap<Origin, LogState>,
-    /// Own entries that are logged but not committed in the region yet.
+    /// This node's entries that are logged but not yet committed in the region.
     pub(crate) uncommitted: OwnEntries,
-    /// How far each replica holds each log durably, as far as it said so.
+    /// The position up to which each replica has acknowledged each log.
     pub(crate) acknowledged: BTreeMap<(Origin, NodeId), Seq>,
-    /// How far each own log was pushed to each replica of the region.
+    /// How far each local log has been pushed to each neighbour.
     pub(crate) pushed: BTreeMap<(Origin, NodeId), PushProgress>,
-    /// Replies waiting for an own entry.
+    /// The replies that wait for each local entry.
     pub(crate) waiting: BTreeMap<(Origin, Seq), Vec<PendingReply>>,
-    /// The number of the newest heartbeat made before an own entry was assigned: see heartbeat.rs.
+    /// The number of the last heartbeat before this node's newest entry in the shard (`sessions/heartbeat.rs`).
     pub(crate) changed_at: u64,
-    /// What it counts for in the sums over all shards.
+    /// This shard's contribution to the totals across all shards.
     pub(crate) count: ShardTotals,
-    /// How far its rows are here, while they are copied.
+    /// The progress of the shard transfer, while one is running.
     pub(crate) copy: Option<RowCopy>,
-    /// Closed timestamps learned from relays, per node.
+    /// Closed timestamps of writers that apply only to this shard, such as those from pushes and from replies to pulls.
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
-    /// What is kept of the seals of this region's writers.
+    /// The seal state for the writers in this region.
     pub(crate) seals: Seals,
-    /// Silent writers, each with the peers that vouch for it.
+    /// Pairs of an unresponsive writer and a peer that vouches for it.
     pub(crate) vouched: BTreeSet<(NodeId, NodeId)>,
-    /// The newest roster of each set of its replicas that is known to be chosen; none where nobody was ever closed.
+    /// The newest roster that is known to be chosen for each replica set. A set has none if no member was ever closed.
     pub(crate) rosters: Vec<Arc<Roster>>,
-    /// Where the logs end that a roster has ended.
+    /// The final position of each log that a roster has ended.
     pub(crate) ends: BTreeMap<Origin, Seq>,
-    /// What stands in for rows that are forgotten.
+    /// The upper bounds that replace collected tombstones and slots.
     pub(crate) watermarks: Watermarks,
-    /// Since when the first of its rows may hold nothing that are deleted or end by themselves; none where there are none.
+    /// The earliest time at which one of the rows is deleted or expires, or `None` if there is no such row.
     pub(crate) deleted: Option<Hlc>,
 }
 
@@ -223,17 +221,17 @@ impl Shard {
         }
     }
 
-    /// Whose quorum decides strong operations.
+    /// The replicas that vote on strong operations.
     pub(crate) fn voters(&self) -> &Voters {
         self.placement.voters()
     }
 
-    /// Who gets its entries.
+    /// The replicas that receive the shard's log entries.
     pub(crate) fn holders(&self) -> &Voters {
         self.placement.holders()
     }
 
-    /// Its replicas, or their roles, are others now. Who leaves deletes what it held.
+    /// Sets a new placement. Discards the acknowledgements of replicas that leave, because they delete their copy.
     pub(crate) fn place(&mut self, shard: ShardId, placement: Arc<Placement>) {
         let stays = |node| placement.holders().contains(node) && !placement.is_learner(node);
         self.acknowledged.retain(|(_, node), _| stays(*node));
@@ -246,7 +244,7 @@ impl Shard {
         self.find_ends(shard);
     }
 
-    /// Takes note of the newest roster of one of its sets.
+    /// Records the newest roster of one of the shard's replica sets.
     pub(crate) fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         let set = roster.set();
         self.rosters.retain(|it| !set.keeps(it));
@@ -262,7 +260,7 @@ impl Shard {
             .collect();
     }
 
-    /// How far every log is applied, but for those of which nothing is.
+    /// The applied position of each log that has applied entries.
     pub(crate) fn applied_ends(&self) -> Vec<End> {
         let end = |(origin, log): (&Origin, &LogState)| End {
             origin: *origin,
@@ -273,12 +271,12 @@ impl Shard {
         ends.filter(|end| end.seq > 0).collect()
     }
 
-    /// How far one origin's log is applied.
+    /// The applied position of an origin's log.
     pub(crate) fn applied(&self, origin: Origin) -> Seq {
         self.logs.get(&origin).map_or(0, |log| log.applied)
     }
 
-    /// How far it is held.
+    /// The last stored position of an origin's log.
     pub(crate) fn logged(&self, origin: Origin) -> Seq {
         self.logs.get(&origin).map_or(0, |log| log.logged)
     }
@@ -289,8 +287,8 @@ impl Shard {
         logs.map(|(origin, log)| (*origin, *log))
     }
 
-    /// Whether a log is applied up to what was stated of it, or up to its end if it ended before that. Of a closed node's
-    /// log that no roster names nobody had anything: it ended empty.
+    /// Whether a log is applied up to the announced position, or up to its end if it ended earlier. A closed node's log that
+    /// no roster lists has ended without entries.
     pub(crate) fn has(&self, origin: Origin, stated: Seq) -> bool {
         let applied = self.applied(origin);
         applied >= stated
@@ -300,7 +298,7 @@ impl Shard {
             }
     }
 
-    /// Whether everything is here that a node stated.
+    /// Whether this node has all entries that a writer announced, and knows the roster that they depend on.
     pub(crate) fn reaches(&self, node: NodeId, behind: &LaggingShard) -> bool {
         let known = self.knows_roster(node, behind.roster);
         let mut stated = behind.stated.iter();
@@ -312,35 +310,35 @@ impl Shard {
         self.rosters.iter().find(|it| set.keeps(it))
     }
 
-    /// The set with which a node keeps a roster, or did.
+    /// The replica set in which a node uses or used a roster.
     pub(crate) fn roster_set(&self, node: NodeId) -> Option<&ReplicaSet> {
         let old = self.placement.sets_near(node)?.old.as_ref();
         old.filter(|it| it.generation == 0 && it.has(node))
     }
 
-    /// The newest roster of that set that is known to be chosen.
+    /// The newest roster of a node's replica set that is known to be chosen.
     pub(crate) fn roster_of(&self, node: NodeId) -> Option<&Arc<Roster>> {
         self.rosters.first()?;
         self.roster(self.roster_set(node)?)
     }
 
-    /// Whether a node's logs go by rosters, as far as is known here, and not by seals.
+    /// Whether a node's logs use rosters instead of seals, as far as this node knows.
     pub(crate) fn goes_by_rosters(&self, node: NodeId) -> bool {
         self.roster_set(node).is_some_and(|it| it.nodes.len() > 1)
             && !self.roster_of(node).is_some_and(|it| it.is_last())
     }
 
-    /// The version of that roster.
+    /// The version of the newest roster of a node's replica set, or 0 if there is none.
     pub(crate) fn newest_roster(&self, node: NodeId) -> Version {
         self.roster_of(node).map_or(0, |it| it.version())
     }
 
-    /// Whether a roster as new as this is known of a node's set, or none matters any more.
+    /// Whether this node knows at least this roster version of a node's replica set, or the set no longer uses rosters.
     pub(crate) fn knows_roster(&self, node: NodeId, version: Version) -> bool {
         version <= self.newest_roster(node) || self.roster_set(node).is_none()
     }
 
-    /// Whether a log of a node may hold less than the node has once stated.
+    /// Whether a node's log may end before a position that the node has announced.
     pub(crate) fn may_shorten(&self, node: NodeId) -> bool {
         let has_changed = |sets: &RegionSets| sets.iter().any(|it| it.generation > 0);
         self.roster_of(node).is_some() || self.placement.sets_near(node).is_some_and(has_changed)
@@ -351,19 +349,20 @@ impl Shard {
         !self.vouched.is_empty() || !self.seals.0.is_empty()
     }
 
-    /// Whether a roster lets the closed timestamp do without a node.
+    /// Whether a roster has closed a node, so that the closed timestamp can advance without it.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
         self.roster_of(node)
             .is_some_and(|it| closed(it) && !it.is_last())
     }
 
-    /// Whether everything is applied of a region's logs that a roster has ended. From the last one on their ends are stated.
+    /// Whether the logs of these nodes that a roster has ended are fully applied. After the last roster, heartbeats announce
+    /// the ends instead.
     pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
         self.ends.is_empty() || self.unreached_ends(nodes).next().is_none()
     }
 
-    /// The logs of which that does not hold.
+    /// The logs of these nodes that a roster has ended and that are not fully applied.
     pub(crate) fn unreached_ends(&self, nodes: &[NodeId]) -> impl Iterator<Item = Origin> {
         let counts =
             |node| nodes.contains(&node) && !self.roster_of(node).is_some_and(|it| it.is_last());
@@ -372,7 +371,7 @@ impl Shard {
         unreached.map(|it| *it.0)
     }
 
-    /// Whether a reply to one of these own entries waits for other regions to hold it.
+    /// Whether a reply waits for other regions to store one of these local entries.
     pub(crate) fn is_awaited_elsewhere(&self, origin: Origin, seqs: RangeInclusive<Seq>) -> bool {
         let first = (origin, *seqs.start());
         let waiting = self.waiting.range(first..).map_while(|((of, seq), it)| {
@@ -382,7 +381,7 @@ impl Shard {
         waiting.flatten().any(|it| it.ack_regions > 0)
     }
 
-    /// Own entries up to here were pushed to a replica or need not be, and whether some are under way.
+    /// The position up to which a local log needs no push to a replica, and whether entries are in flight to that replica.
     pub(crate) fn pushed_to(&self, origin: Origin, node: NodeId) -> (Seq, bool) {
         let known = self.acknowledged.get(&(origin, node)).copied();
         let done = known.unwrap_or(0).max(self.applied(origin));
@@ -390,7 +389,7 @@ impl Shard {
         (upto.max(done), upto > done)
     }
 
-    /// What replicas were sent or hold behind the applied end of an own log counts no more: those places are used again.
+    /// Discards the pushes and acknowledgements beyond the applied position of a local log, because those positions will be reused.
     pub(crate) fn forget_uncommitted(&mut self, origin: Origin) {
         let applied = self.applied(origin);
         let of_log = (origin, NodeId(0))..=(origin, NodeId(u16::MAX));
@@ -400,13 +399,13 @@ impl Shard {
         self.pushed.retain(|(of, _), _| *of != origin);
     }
 
-    /// What a replica was sent or holds is not known any more.
+    /// Discards the record of a replica's pushes and acknowledgements.
     pub(crate) fn forget_replica(&mut self, node: NodeId) {
         self.acknowledged.retain(|(_, other), _| *other != node);
         self.pushed.retain(|(_, other), _| *other != node);
     }
 
-    /// How far every other log of an origin's node was written, as its node knows.
+    /// The last stored position of each other log of the origin's node.
     pub(crate) fn other_ends(&self, origin: Origin) -> Vec<Prefix> {
         self.logs
             .iter()
@@ -418,9 +417,8 @@ impl Shard {
             .collect()
     }
 
-    /// Entries of a node arrived up to `last`: if those and its other logs are applied, everything the
-    /// node wrote up to that entry's clock is here. The last applied entry alone would not tell: a node
-    /// may have written to another log before.
+    /// Advances a writer's closed timestamp after a push that ended at `last`. This requires that the pushed entries and the
+    /// writer's `others` logs are applied. One log is not enough, because the writer may have used another origin earlier.
     pub(crate) fn learn_closed_timestamp(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
         let complete = |prefix: &Prefix| self.has(prefix.origin, prefix.seq);
         let Some(log) = self.logs.get(&origin).filter(|log| log.applied >= last) else {

@@ -20,103 +20,103 @@ use super::{MoveStatus, Obstacle, RepairProgress, Replica, Standing, time};
 /// One peer, as this replica sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// Which.
+    /// The peer's ID.
     pub node: NodeId,
-    /// Its region.
+    /// The peer's region.
     pub region: RegionId,
-    /// Whether messages get through both ways.
+    /// Whether messages arrive in both directions.
     pub reachable: bool,
-    /// Whether it votes.
+    /// Whether the peer votes.
     pub votes: bool,
-    /// Whether it lost data and awaits readmission.
+    /// Whether the peer has lost data and awaits readmission.
     pub lost: bool,
-    /// Whether its region was evicted, and it did not begin anew since.
+    /// Whether the peer's region was evicted, and the peer has not rebuilt its store since.
     pub evicted: bool,
-    /// Whether its clock and ours differ beyond the bound.
+    /// Whether the clocks of the peer and this node are too far apart.
     pub clock_disputed: bool,
-    /// The measured round trip; `None` before the first echo.
+    /// The measured round-trip time, or `None` before the first echo.
     pub round_trip: Option<Duration>,
-    /// Everything it had this long ago is applied here, in every shared shard; `None` when never.
+    /// This node has applied all writes that the peer had this long ago, in every shared shard. `None` if there is no such time.
     pub staleness: Option<Duration>,
-    /// Shards in which stated entries are missing here.
+    /// The number of shards in which this node lacks entries that the peer has announced.
     pub shards_behind: usize,
 }
 
-/// A replica at one moment.
+/// A snapshot of a replica's status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// Which node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Its region.
+    /// The node's region.
     pub region: RegionId,
-    /// Which of its starts.
+    /// The start number of the current run.
     pub start: u64,
-    /// Whether it votes.
+    /// The node state, which determines whether the node votes.
     pub standing: Standing,
-    /// Whether it takes writes: its clock is in bounds and it did not lose data.
+    /// Whether the node accepts writes: its clock is within bounds, it has not lost data, and it has not been removed.
     pub writable: bool,
     /// Whether a quorum of every shard is reachable from here.
     pub strong_available: bool,
     /// The store sequence.
     pub store_sequence: u64,
-    /// Its clock.
+    /// The latest value of the hybrid logical clock.
     pub hlc: Hlc,
-    /// How far the latest time that it takes for the present is ahead of its monotonic clock, milliseconds.
+    /// The offset from the monotonic clock to the latest time that the node accepts as the present, in milliseconds.
     pub present_ms: i64,
-    /// How far its wall clock surely is ahead of those of a majority of regions, milliseconds; negative when it is behind. `None`
-    /// while this node knows of no majority without itself.
+    /// The minimum amount by which the wall clock is ahead of the clocks of a majority of regions, in milliseconds. It is
+    /// negative if the clock is behind. `None` until the node knows the clocks of a majority without its own.
     pub clock_off_ms: Option<i64>,
-    /// For so long others take nothing of it, because it wrote while its clock was ahead of theirs.
+    /// How long other nodes will still reject this node's messages, because it wrote while its clock was ahead.
     pub clock_ahead: Duration,
-    /// The peers, in order.
+    /// The peers, ordered by ID.
     pub peers: Vec<PeerStatus>,
-    /// Shards held here.
+    /// The number of shards that the node stores.
     pub shards: usize,
-    /// Entries of all origins applied here.
+    /// The number of applied log entries from all origins.
     pub entries_applied: u64,
-    /// Own entries not committed in the region yet.
+    /// The number of this node's entries that its region has not committed yet.
     pub entries_uncommitted: usize,
-    /// Shards lost here and not shown until a peer has sent what it holds of them.
+    /// The number of shards that are unreadable after a data loss, until a peer has sent their data.
     pub shards_refilling: usize,
-    /// Requests open.
+    /// The number of requests in progress.
     pub open_requests: usize,
-    /// Session requests waiting for entries.
+    /// The number of session requests that are waiting for entries.
     pub sessions_waiting: usize,
-    /// Why it does not vote yet, if it lost data.
+    /// The reason why the node cannot vote yet after a data loss.
     pub obstacle: Option<Obstacle>,
-    /// Rows with an accepted value not known chosen.
+    /// The number of rows with an accepted value that is not known to be chosen.
     pub unsettled: usize,
-    /// Logs whose ends the rosters name. Heartbeats carry them all, and none is ever dropped.
+    /// The number of logs that rosters have ended. Heartbeats carry all of them, and none is ever dropped.
     pub ended_logs: usize,
     /// The newest configuration that is known to be chosen.
     pub configuration: Option<Arc<Configuration>>,
-    /// Whether every node reads a format with configurations.
+    /// Whether every node supports a stored format that has configurations.
     pub may_configure: bool,
-    /// The deciders that do not answer or vote, if too few are left to decide the next configuration.
+    /// The configuration voters that are unreachable or not voting, if too few remain to choose the next configuration.
     pub deciders_missed: Vec<NodeId>,
-    /// How far shards have moved.
+    /// The progress of rebalancing.
     pub moves: MoveStatus,
-    /// Conflicts that were found here since the start, by keyspace.
+    /// The number of conflicts that this node has found since startup, by keyspace.
     pub conflicts: BTreeMap<KeyspaceId, u64>,
-    /// The last damaged record met, if any.
+    /// A description of the last damaged record that was found, if any.
     pub damage: Option<String>,
-    /// How far its rows are compared with those of its peers.
+    /// The progress of repair, which compares this node's rows with those of its peers.
     pub repair: RepairProgress,
-    /// How far back no keyspace has given up changes since the start.
+    /// How far back the change history of every keyspace is complete.
     pub history: Duration,
-    /// How far the peer is behind that has applied least.
+    /// The lag of the slowest peer that the stable timestamp waits for.
     pub stable_behind: Duration,
 }
 
 impl Status {
-    /// The time as this node takes it, not as its wall clock shows it.
+    /// The time that this node uses, which can differ from its wall clock.
     pub fn time(&self, now: Now) -> Now {
         time::at(now.monotonic, self.present_ms)
     }
 }
 
 impl Replica {
-    /// How the replica is doing.
+    /// Returns the current status.
     pub fn status(&self, now: Now) -> Status {
         let monotonic = now.monotonic;
         let peer_status = |(node, peer): (&NodeId, &super::peer::Peer)| {
@@ -180,11 +180,11 @@ impl Replica {
     }
 }
 
-/// A digest of the eventual view of one shard: equal on replicas that applied the same entries,
-/// in whatever order. The sum over its rows, so that rows can be added up piece by piece.
+/// Computes a digest of the eventual view of one shard. Replicas that have applied the same entries, in any order, have the
+/// same digest. It is a sum over the rows, so it can be computed in parts.
 ///
 /// # Errors
-/// [`Damaged`] when a row is.
+/// [`Damaged`] if a row is damaged.
 pub fn digest(reader: &dyn Reader, shard: ShardId) -> Result<u128, Damaged> {
     let mut sum = 0u128;
     let mut failed = None;

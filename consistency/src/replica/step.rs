@@ -32,20 +32,20 @@ pub(crate) struct TurnBuffers {
     internal_events: BTreeSet<InternalEvent>,
 }
 
-/// The working area of one step. Writes come before everything that is said.
+/// The working state of one step. Its writes are emitted before all its other effects.
 pub(crate) struct Turn<'a> {
     /// The time of the step.
     pub(crate) now: Now,
-    /// Storage as earlier steps left it.
+    /// The store, as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
     written: Writes,
     /// A row that this step has decoded and is about to change. Any write to a row discards it.
     kept_row: Option<(Row, Option<Record>)>,
-    /// Logs of which this step holds more or less than before.
+    /// The logs whose positions this step has changed.
     moved: Vec<(ShardId, Origin)>,
-    /// Whether a row was read that this step wrote.
+    /// Whether this step has read one of its own writes.
     showed_own: Cell<bool>,
-    /// Whether a vote that this step writes was counted in it.
+    /// Whether this step has counted a vote that it also writes.
     counted: bool,
     said: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
@@ -73,7 +73,7 @@ impl<'a> Turn<'a> {
         self.internal_events = buffers.internal_events;
     }
 
-    /// Reads, this step's own writes included.
+    /// Reads a record. The result includes this step's own writes.
     pub(crate) fn get(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>, Damaged> {
         match self.written.get(family, key) {
             Some(value) => {
@@ -188,22 +188,22 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// How far a log is held is written with this step.
+    /// Marks the positions of a log as changed, so that this step stores them.
     pub(crate) fn move_log(&mut self, shard: ShardId, origin: Origin) {
         self.moved.push((shard, origin));
     }
 
-    /// The shards of which a log moved in this step.
+    /// The shards whose log positions have changed in this step.
     pub(crate) fn moved(&self) -> impl Iterator<Item = ShardId> {
         self.moved.iter().map(|(shard, _)| *shard)
     }
 
-    /// The logs that moved in this step.
+    /// Removes and returns the logs whose positions have changed in this step.
     pub(crate) fn take_moved(&mut self) -> impl Iterator<Item = (ShardId, Origin)> {
         self.moved.drain(..)
     }
 
-    /// Whether this step read a row that it wrote itself: what it shows is not durable yet.
+    /// Whether this step has read one of its own writes, so that its replies may contain data that is not durable yet.
     pub(crate) fn showed_own(&self) -> bool {
         self.showed_own.get()
     }
@@ -213,37 +213,38 @@ impl<'a> Turn<'a> {
         self.written.get(family, key).is_some()
     }
 
-    /// Whether this step wrote anything yet.
+    /// Whether this step has written anything yet.
     pub(crate) fn has_written(&self) -> bool {
         !(self.written.is_empty() && self.moved.is_empty())
     }
 
-    /// Whether this step said anything yet.
+    /// Whether this step has queued any effect other than a write.
     pub(crate) fn has_said(&self) -> bool {
         !self.said.is_empty()
     }
 
-    /// Says something, after the writes.
+    /// Queues an effect, which is emitted after the writes.
     pub(crate) fn say(&mut self, effect: Effect) {
         self.said.push(effect);
     }
 
-    /// Leaves news for the wings above.
+    /// Queues an internal event for a higher subsystem.
     pub(crate) fn emit(&mut self, event: InternalEvent) {
         self.internal_events.insert(event);
     }
 
-    /// The next news to be taken up.
+    /// Removes and returns the next internal event.
     pub(crate) fn next_internal_event(&mut self) -> Option<InternalEvent> {
         self.internal_events.pop_first()
     }
 
-    /// Counts a rare path.
+    /// Reports that a rare code path was taken.
     pub(crate) fn note(&mut self, note: Note) {
         self.said.push(Effect::Note(note));
     }
 
-    /// A vote that this step writes counts in it: what the step says waits as for a vote that is sent.
+    /// Records that this step counts a vote that it also writes. The step's effects then wait for the same durability as a
+    /// vote that is sent.
     pub(crate) fn count_own_vote(&mut self) {
         self.counted = true;
     }
@@ -257,7 +258,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Writes first, then what was said.
+    /// Emits the writes, followed by the other effects. Returns the buffers for the next step.
     pub(crate) fn finish(mut self, store_sequence: u64, effects: &mut Vec<Effect>) -> TurnBuffers {
         debug_assert!(
             self.internal_events.is_empty(),
@@ -305,7 +306,7 @@ fn visit_before<'a>(
     ControlFlow::Continue(())
 }
 
-/// A record whose bytes are whole but make no sense: damage all the same.
+/// Reports a record that cannot be decoded as damaged, even though its checksum is valid.
 pub(crate) fn damaged(family: Family, error: &DecodeError) -> Damaged {
     Damaged {
         family,

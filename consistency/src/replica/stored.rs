@@ -13,13 +13,13 @@ use crate::message::Run;
 use crate::port::{Damaged, Family, Reader};
 use crate::version::{Origin, Seq};
 
-/// The record under this key of the family meta.
+/// Reads and decodes one metadata record.
 pub(crate) fn read_meta<T: Encode>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, Damaged> {
     let decode = |bytes: Bytes| T::from_record(&bytes).map_err(|e| damaged(Family::Meta, &e));
     reader.get(Family::Meta, key)?.map(decode).transpose()
 }
 
-/// Shows each record of that family whose key begins like this.
+/// Passes each metadata record whose key has the prefix `start` to `take`.
 pub(crate) fn read_named<T: Encode>(
     reader: &dyn Reader,
     start: &[u8],
@@ -45,8 +45,9 @@ pub(crate) fn read_named<T: Encode>(
     failed.map_or(Ok(()), Err)
 }
 
-/// The records of a shard behind `after`: about `room` bytes, at least one; and whether there are more. Of a family whose keys
-/// begin with rows. Those of one partition key stay together if it is `whole` and they are no more than that.
+/// Reads about `room` bytes of a shard's records after the key `after`, and at least one record. Also returns whether more
+/// records follow. The keys of `family` must begin with a row. If `whole` is set, the records of a partition key stay in one
+/// page, unless they exceed `room`.
 pub(crate) fn read_page(
     turn: &Turn<'_>,
     family: Family,
@@ -59,7 +60,7 @@ pub(crate) fn read_page(
         return Ok((Vec::new(), false));
     };
     let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
-    // Where the rows of the newest partition key begin, and what may still come to end with all of them.
+    // The index at which the last partition key begins, and the extra bytes that may be used to complete it.
     let (mut key_from, mut spare) = (0, room);
     turn.scan(family, &from, &to, &mut |key, value| {
         let bytes = key.len() + value.len();
@@ -71,7 +72,7 @@ pub(crate) fn read_page(
             let within = whole && key_from < records.len();
             if !within || bytes > spare {
                 more = true;
-                // The next page has them all, unless they are too many for any.
+                // Move the incomplete partition key to the next page, unless it already fills this one.
                 if within && key_from > 0 {
                     records.truncate(key_from);
                 }
@@ -86,17 +87,17 @@ pub(crate) fn read_page(
     Ok((records, more))
 }
 
-/// The storage keys of a shard behind `after`; of all when that is empty.
+/// The range of a shard's storage keys after the key `after`, or the whole shard if `after` is empty.
 pub(crate) fn range_behind(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes)> {
     let from = match after.is_empty() {
         true => shard.prefix().to_vec(),
-        // The least key behind that one.
+        // The smallest key that is greater than `after`.
         false => [&after[..], &[0]].concat(),
     };
     Some((from.into(), Bytes::copy_from_slice(&shard.end()?)))
 }
 
-/// Reads stored entries until the budget is used up; at least one.
+/// Reads stored entries until the budget is used up. The budget always allows one entry.
 pub(crate) fn read_run(
     turn: &Turn<'_>,
     shard: ShardId,
@@ -128,7 +129,7 @@ pub(crate) fn read_run(
     })
 }
 
-/// Deletes a shard's records behind a key while there is room; the last one of them, or `None` at the end.
+/// Deletes up to `room` records of a shard after the key `after`. Returns the last deleted key, or `None` at the end of the shard.
 pub(crate) fn delete_behind(
     turn: &mut Turn<'_>,
     family: Family,
@@ -147,7 +148,7 @@ pub(crate) fn delete_behind(
         })
     });
     let last = keys.last().filter(|_| keys.len() == *room).cloned();
-    // A search that finds nothing takes time, too.
+    // A scan that finds nothing also takes time.
     *room = room.saturating_sub(keys.len().max(1));
     for key in keys {
         turn.delete(family, key);

@@ -91,15 +91,15 @@ use std::collections::BTreeMap;
 use crate::key::{Row, ShardId};
 use crate::version::Ballot;
 
-/// The strong operations under way at this node, and what makes the next ones fast.
+/// The strong operations in progress on this node, and the caches that speed up later ones.
 #[derive(Debug, Default)]
 pub(super) struct StrongState {
     coordinators: BTreeMap<Row, group::Coordinator>,
-    /// Whose ballots win contended rows.
+    /// The owners of contended rows.
     owners: combining::Owners,
-    /// Ballots promised for the next group of a row.
+    /// The ballots that are reserved for the next batch of a row.
     kept: kept::KeptBallots,
-    /// Which row a round of proposals belongs to.
+    /// The row of each active proposal round.
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,
     unsettled: recovery::Unsettled,
@@ -111,28 +111,28 @@ pub(super) struct StrongState {
 }
 
 impl StrongState {
-    /// The rows of which a write or a read is under way, some of them twice.
+    /// The rows that have a write or a read in progress. A row can appear more than once.
     pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
         let reads = self.reads.values().map(read::StrongRead::row);
         self.coordinators.keys().chain(reads)
     }
 
-    /// Whether a write of a row is under way.
+    /// Whether a write to a row is in progress.
     pub(super) fn coordinates(&self, row: &Row) -> bool {
         self.coordinators.contains_key(row)
     }
 
-    /// What was accepted of a row up to this ballot needs no recovery.
+    /// Records a chosen ballot. Values that were accepted up to that ballot need no recovery.
     pub(super) fn note_chosen(&mut self, row: &Row, chosen: Ballot) {
         self.unsettled.chosen(row, chosen);
     }
 
-    /// The votes of a shard are gone from the store.
+    /// Drops the unsettled rows of a shard whose votes have been deleted from the store.
     pub(super) fn forget_accepted(&mut self, shard: ShardId) {
         self.unsettled.forget(shard);
     }
 
-    /// How many rows have an accepted value that is not known to be chosen.
+    /// The number of rows with an accepted value that is not known to be chosen.
     pub(super) fn unsettled(&self) -> usize {
         self.unsettled.len()
     }

@@ -19,14 +19,14 @@ use super::seals::sealer;
 use super::shard::Shard;
 use super::step::Turn;
 
-/// A place in the order in which own logs are stated to peers: by the number of the newest heartbeat made before an entry was
-/// last assigned in the shard, then by shard.
+/// A position in the order in which heartbeats list this node's logs. Shards are ordered by the number of the last heartbeat
+/// before their newest local entry, and then by ID.
 pub(crate) type StatementCursor = (u64, ShardId);
 
-/// What one heartbeat states of own logs: the last seq assigned in each, and where the next heartbeat goes on if there are more.
+/// The last position of each log that one heartbeat lists, and the cursor for the next heartbeat if more logs remain.
 pub(crate) type StatedLogs = (Vec<(ShardId, Origin, Seq)>, Option<StatementCursor>);
 
-/// Before every shard that changed since the heartbeat with this number was made.
+/// The cursor before all shards that have changed since the heartbeat with this number.
 pub(crate) fn since(ping: u64) -> StatementCursor {
     let first = ShardId {
         keyspace: KeyspaceId(0),
@@ -35,48 +35,48 @@ pub(crate) fn since(ping: u64) -> StatementCursor {
     (ping, first)
 }
 
-/// What a shard counts for in the sums over all shards.
+/// One shard's contribution to the totals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ShardTotals {
-    /// The sum of the digests of its logs' applied ends.
+    /// The sum of the digests of the applied positions of the shard's logs.
     digest: u64,
     applied: Seq,
 }
 
-/// The sums, and the lists of what is to be done.
+/// The totals across all shards, and the lists of shards that need work.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    /// Shards whose logs moved since they were counted.
+    /// Shards whose log positions have changed since they were last counted.
     moved: BTreeSet<ShardId>,
-    /// Entries that are applied, in all shards.
+    /// The number of applied entries in all shards.
     applied: Seq,
-    /// The shards with logs of this node, in the order in which they are stated to peers.
+    /// The shards that have logs of this node, in the order in which heartbeats list them.
     stated: BTreeSet<StatementCursor>,
-    /// The shards whose logs hold entries, or whose rows are being copied: those to look after.
+    /// The shards that truncation must visit, because their logs have entries or their rows are being copied.
     held: BTreeSet<ShardId>,
-    /// One shard of each set of voters: many have the same.
+    /// One representative shard for each distinct placement. Many shards have the same placement.
     examples: Vec<ShardId>,
-    /// How many shards there are, but for the system's own.
+    /// The number of shards, excluding the system keyspace.
     shards: usize,
 }
 
 impl Tally {
-    /// Logs of these shards moved.
+    /// Marks shards whose log positions have changed, to be counted later.
     pub(crate) fn count_later(&mut self, shards: impl IntoIterator<Item = ShardId>) {
         self.moved.extend(shards);
     }
 
-    /// One shard of each set of voters.
+    /// One representative shard for each distinct placement.
     pub(crate) fn examples(&self) -> impl Iterator<Item = ShardId> {
         self.examples.iter().copied()
     }
 
-    /// How many shards there are, but for the system's own.
+    /// The number of shards, excluding the system keyspace.
     pub(crate) fn shards(&self) -> usize {
         self.shards
     }
 
-    /// The shards to look after within a range.
+    /// The shards in a range that truncation must visit.
     pub(crate) fn held_in(
         &self,
         range: impl RangeBounds<ShardId>,
@@ -86,7 +86,7 @@ impl Tally {
 }
 
 impl Replica {
-    /// Finds out which sets of voters there are.
+    /// Recomputes the representative shards and the number of shards.
     pub(crate) fn list_voters(&mut self) {
         let mut voters = BTreeSet::new();
         let new = |(_, held): &(&ShardId, &Shard)| voters.insert(held.placement.clone());
@@ -96,7 +96,7 @@ impl Replica {
         self.tally.shards = self.shards.keys().filter(own).count();
     }
 
-    /// Other shards are held, or with other peers, whose digests begin anew. The own logs of those that changed are stated again.
+    /// Resets the totals after this node's shards or their replicas have changed. Heartbeats list the logs of the `changed` shards again.
     pub(crate) fn count_anew(&mut self, changed: &[ShardId]) {
         let (tally, shards) = (&mut self.tally, &mut self.shards);
         tally.applied = 0;
@@ -118,12 +118,12 @@ impl Replica {
         self.list_voters();
     }
 
-    /// Takes up what the store holds.
+    /// Initializes the totals and lists from the loaded shards.
     pub(crate) fn restore_tally(&mut self) {
         let written = |(_, held): &(&ShardId, &Shard)| !held.logs.is_empty() || held.copy.is_some();
         let written: Vec<ShardId> = self.shards.iter().filter(written).map(|it| *it.0).collect();
         for shard in &written {
-            // Whether something was deleted there shows when its rows are looked at.
+            // Any of these shards may have tombstones. Only a scan of its rows can tell.
             self.note_deleted(*shard, Hlc::ZERO);
             self.tally.moved.insert(*shard);
         }
@@ -136,7 +136,7 @@ impl Replica {
             .extend(stated.map(|(shard, held)| (held.changed_at, *shard)));
     }
 
-    /// An entry was assigned in an own log of a shard, or such a log ended.
+    /// Makes the next heartbeats list a shard, because one of its local logs has grown or ended.
     pub(crate) fn note_assigned(&mut self, shard: ShardId) {
         if let Some(held) = self.shards.get_mut(&shard) {
             let before = std::mem::replace(&mut held.changed_at, self.sessions.newest_ping());
@@ -147,7 +147,7 @@ impl Replica {
         }
     }
 
-    /// The next heartbeats state the own logs of all shards in which they may have become shorter.
+    /// Makes the next heartbeats list all shards in which a local log may have become shorter.
     pub(crate) fn state_all_again(&mut self) {
         let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
         let may_shorten = |it: &Shard| it.may_shorten(self.me.node);
@@ -160,7 +160,7 @@ impl Replica {
         }
     }
 
-    /// States the own logs of the shards shared with a peer, from this place on, about `most` of them.
+    /// Lists the positions of about `most` local logs in the shards that are shared with a peer, starting at the cursor `from`.
     pub(crate) fn assigned(&self, to: NodeId, from: StatementCursor, most: usize) -> StatedLogs {
         let mut assigned = Vec::new();
         let is_change = self.peers.get(&to).is_some_and(|it| it.echoed != 0);
@@ -174,7 +174,7 @@ impl Replica {
             if assigned.len() >= most {
                 return (assigned, Some((*changed_at, *shard)));
             }
-            // A log that was stated to hold entries may have ended without any.
+            // List an empty log too, if an earlier heartbeat may have announced entries that were then removed.
             let ended = held.may_shorten(self.me.node);
             let own = held.logs.iter();
             let own = own.filter(|(o, log)| o.node == self.me.node && (log.logged > 0 || ended));
@@ -185,7 +185,7 @@ impl Replica {
         (assigned, None)
     }
 
-    /// Counts the shards that moved, in this step too.
+    /// Updates the totals for all shards whose log positions have changed, including those of this step.
     pub(crate) fn count_moved(&mut self, turn: &Turn<'_>) {
         self.tally.count_later(turn.moved());
         while let Some(shard) = self.tally.moved.pop_first() {
@@ -207,7 +207,7 @@ impl Replica {
         self.tally.applied = self.tally.applied.wrapping_sub(before.applied) + now.applied;
         for node in held.holders().nodes() {
             if let Some(peer) = self.peers.get_mut(&node) {
-                // A sum does not depend on the order, so neither side needs the other's.
+                // A sum does not depend on the order of the shards, so both nodes get the same digest.
                 let group = &mut peer.digests[group_of(shard)];
                 *group = match self.rules.broken(Mutant::GroupDigestOfOneShard) {
                     true => now.digest,
@@ -218,13 +218,13 @@ impl Replica {
         }
     }
 
-    /// Every set of voters that some shard has; of two that vote together, the one that knows everything.
+    /// The voter sets of all distinct placements. If two sets vote jointly during rebalancing, returns the set that has all the data.
     pub(crate) fn all_voters(&self) -> impl Iterator<Item = &Voters> {
         let shards = self.tally.examples.iter();
         shards.filter_map(|shard| Some(self.shards.get(shard)?.placement.servers()))
     }
 
-    /// Entries that are applied, in all shards.
+    /// The number of applied entries in all shards.
     pub(crate) fn entries_applied(&self) -> Seq {
         let moved = self.tally.moved.iter();
         let moved = moved.filter_map(|shard| Some((*shard, self.shards.get(shard)?)));
@@ -273,7 +273,7 @@ impl Replica {
         faults
     }
 
-    /// A peer lost its store: how far it holds logs has to be learned anew.
+    /// Marks the shared shards as not agreed, so that this node learns the log positions again from a peer that has lost its store.
     pub(crate) fn disagree(&mut self, with: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
             let shards = self.shards.iter();
@@ -284,13 +284,13 @@ impl Replica {
     }
 }
 
-/// Whether a node has anything to state of a shard.
+/// Whether heartbeats must list a shard, because this node has logs in it or vouches for one of its writers.
 fn is_stated(held: &Shard, me: NodeId) -> bool {
     held.logs_of(me).next().is_some() || held.seals.vouched_by(me).next().is_some()
 }
 
-/// What a node states for the silent writers of a shard. Whatever is stated of a shard replaces what it has vouched for there, so a
-/// heartbeat that builds on an earlier one has to name a shard that it has no log in, too.
+/// The heartbeat items with which this node vouches for a shard's unresponsive writers. Listing a shard replaces all earlier
+/// vouching in it, so an incremental heartbeat must name the shard even if this node has no log there.
 fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (Origin, Seq)> + '_ {
     let is_unnamed = is_change && !held.seals.0.is_empty() && held.logs_of(me).next().is_none();
     let of_writer = |writer| {
@@ -318,7 +318,7 @@ fn count(shard: ShardId, held: &Shard, rules: Rules) -> ShardTotals {
     count
 }
 
-/// The group of shards to which an exchange narrows down a difference in this one.
+/// The anti-entropy group of a shard. An exchange compares one digest per group.
 pub(crate) fn group_of(shard: ShardId) -> usize {
     (usize::from(shard.keyspace.0) * 7 + usize::from(shard.index)) % EXCHANGE_GROUPS
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trips {
     average: Option<Duration>,
-    /// The last two that were counted, the newer one first.
+    /// The last two samples, newest first.
     last: [Option<Duration>; 2],
-    /// When the newer one was; zero before there is one.
+    /// The time of the newest sample, or zero before the first.
     counted_at: Duration,
 }
 
 impl Trips {
-    /// Takes up what an echo tells that came now. One is on its way at a time: where the network keeps many heartbeats and echoes
-    /// back at once, as in a cut, that counts once.
+    /// Adds a sample from an echo, unless its heartbeat was sent before the previous sample arrived. A network partition
+    /// that delays many heartbeats at once therefore counts as one sample.
     pub(crate) fn take(&mut self, sent_at: Duration, now: Duration, trip: Duration) {
         if sent_at < self.counted_at {
             return;
@@ -22,19 +22,19 @@ impl Trips {
         self.counted_at = now;
         self.last = [Some(trip), self.last[0]];
         self.average = Some(match self.average {
-            // Slow to go up, fast to go down: queues add to a round trip, nothing takes away from it.
+            // Rise slowly and fall quickly, because queueing can only lengthen a round trip.
             Some(old) if trip > old => (old * 7 + trip) / 8,
             Some(old) => (old + trip) / 2,
             None => trip,
         });
     }
 
-    /// What one takes, about; `None` before the first echo.
+    /// The smoothed round-trip time, or `None` before the first echo.
     pub(crate) fn average(&self) -> Option<Duration> {
         self.average
     }
 
-    /// What none takes less than. `None` while one was measured at most: the network may have kept that back.
+    /// The lower of the last two samples. Returns `None` until there are two, because a single sample may have been delayed.
     pub(crate) fn least(&self) -> Option<Duration> {
         let [newer, older] = self.last;
         newer.zip(older).map(|(newer, older)| newer.min(older))
@@ -50,7 +50,7 @@ mod tests {
         let ms = Duration::from_millis;
         let mut trips = Trips::default();
         trips.take(ms(0), ms(80), ms(80));
-        // All were on their way when a cut began.
+        // All these heartbeats were in flight when a network partition began.
         for sent_at in [100, 120, 140, 160] {
             trips.take(ms(sent_at), ms(980), ms(980 - sent_at));
         }

@@ -13,7 +13,8 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Whether an envelope is to be read at all: right cluster, known sender, not a fenced start.
+    /// Updates the sender's state, and returns whether to process its message. The sender must be a known node of this
+    /// cluster, in a run that is not outdated.
     pub(super) fn welcome(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
@@ -24,8 +25,8 @@ impl Replica {
         if envelope.cluster != cluster || envelope.start < peer.fence.max(peer.start) {
             turn.note(Note::Fenced);
             if envelope.cluster == cluster && envelope.message == Message::StartAsk {
-                // An older copy of the node may be asking: it learns that a newer start was seen. Should the
-                // newer one get the answer, it is true for that one.
+                // The sender may be running on an old copy of its disk, and must learn that a newer run exists. If the newer
+                // run receives the answer instead, the answer is still correct.
                 self.on_start_ask(turn, envelope.from);
             }
             return false;
@@ -51,13 +52,13 @@ impl Replica {
             self.forget_replica(envelope.from);
         }
         if first {
-            // Should its next start come from an empty store, this one may have to tell.
+            // Store the peer's progress now, so that this node can detect it if the peer restarts with an empty store.
             self.store_seen(turn, envelope.from);
         }
         true
     }
 
-    /// A peer lost its store: nothing it acknowledged counts any more.
+    /// Discards the acknowledgements of a peer that has lost its store.
     fn forget_replica(&mut self, node: NodeId) {
         for held in self.shards.values_mut() {
             held.forget_replica(node);
@@ -65,14 +66,14 @@ impl Replica {
         self.disagree(node);
     }
 
-    /// Clocks differ beyond the bound, as one of the two sees it.
+    /// Records that this node or the peer found their clocks to be too far apart.
     pub(super) fn dispute_clock(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
             peer.clock_disputed_at = Some(turn.now.monotonic);
         }
     }
 
-    /// A stream to a peer stands: greet it.
+    /// Handles a new connection to a peer.
     pub(super) fn on_link_up(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         let now = turn.now.monotonic;
         let Some(peer) = self.peers.get_mut(&node) else {
@@ -86,7 +87,7 @@ impl Replica {
         peer.answered_at = Some(now);
         peer.forget_conversation();
         self.tell_configuration(turn, node);
-        // Also who lost data: the peer may know a higher start than this one, and drop what it says.
+        // A node that lost data also asks, because the peer may know a higher start number and would then drop its messages.
         if !self.votes() {
             self.ask_about_start(turn, node);
         }
@@ -95,7 +96,7 @@ impl Replica {
         self.push_from_start(turn, node);
     }
 
-    /// The stream to a peer broke.
+    /// Handles the loss of the connection to a peer.
     pub(super) fn on_link_down(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.up = false;
@@ -108,7 +109,7 @@ impl Replica {
         self.refuse_stale(turn);
     }
 
-    /// Time to send heartbeats to whoever is due.
+    /// Sends the heartbeats that are due, and checks the work that is waiting for peers.
     pub(super) fn on_heartbeat_timer(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let due: Vec<NodeId> = self
@@ -134,7 +135,6 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// A peer's heartbeat.
     pub(super) fn on_heartbeat(
         &mut self,
         turn: &mut Turn<'_>,
@@ -173,7 +173,7 @@ impl Replica {
         peer.remembers = heartbeat.remembers;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
         (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
-        // Relative to a heartbeat we never saw: neither believed nor echoed, so that the next lists all.
+        // Ignore a heartbeat that builds on one that this node missed. It is not echoed, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {
             self.believe_heartbeat(turn, from, heartbeat, hlc, sent_at);
             self.end_lateness(turn, from);
@@ -182,7 +182,7 @@ impl Replica {
             self.forget_replica(from);
             self.drop_votes_of_lost();
         }
-        // From now on a copy of its disk from before this start is an old one here, also after a crash.
+        // Store the peer's progress, so that this node recognizes an older copy of the peer's disk even after a crash.
         if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
             self.store_seen_of(turn, from);
         }

@@ -28,7 +28,7 @@ impl Replica {
         self.watch_job(job);
     }
 
-    /// Begins to serve an open job.
+    /// Admits an open job, and routes it to the node or subsystem that serves it.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
         if !self.admits_stage(turn, id) {
             return;
@@ -38,7 +38,8 @@ impl Replica {
         };
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
-        // Once taken over it is below the clock's durable bound: a restart knows that it may be from before.
+        // Adopting the issue time puts it below the clock's durable bound. After a restart, the node then knows that it may
+        // have served the request.
         let known = match issued {
             Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
             _ => Ok(()),
@@ -79,7 +80,7 @@ impl Replica {
         }
     }
 
-    /// Serves what can be served without looking further, or says why the request is refused.
+    /// Validates a request, and checks that this node is in a state to serve it.
     fn admit(&self, request: &Request) -> Result<(), Refusal> {
         self.check_merge_format(&request.command)?;
         match &request.command {

@@ -21,7 +21,7 @@ use crate::replica::Replica;
 use crate::replica::admission;
 use crate::replica::step::Turn;
 
-/// Whether each change could be made by itself, and all of them together.
+/// Validates each change separately, and then the atomic write as a whole.
 pub(crate) fn check(
     topology: &Topology,
     request: &Request,
@@ -71,7 +71,7 @@ pub(crate) fn check(
         );
         return refuse(Reason::Invalid, message);
     }
-    // Without a value there is nothing that could end.
+    // A time to live needs a value that can expire.
     match request.ttl.is_some() && !changes.iter().any(|change| written(change).is_some()) {
         true => refuse(
             Reason::Invalid,
@@ -81,7 +81,7 @@ pub(crate) fn check(
     }
 }
 
-/// Whether a command is a write that needs to know nothing of what its row holds elsewhere.
+/// Whether an atomic write can contain this command. It must be a write that does not depend on the row's state on other replicas.
 fn is_change(command: &Command) -> bool {
     match command {
         Command::Put(..)
@@ -100,7 +100,7 @@ fn is_change(command: &Command) -> bool {
     }
 }
 
-/// The bytes that a change brings beside its row's name.
+/// The size of a change in bytes, excluding its row key.
 fn payload(change: &Command) -> usize {
     match change {
         Command::Put(_, bytes) | Command::AddItem(_, bytes) => bytes.len(),
@@ -116,7 +116,7 @@ fn written(change: &Command) -> Option<&Bytes> {
     }
 }
 
-/// One change as a request of its own.
+/// Builds a separate request for one change.
 fn alone(request: &Request, change: &Command) -> Request {
     Request {
         ack_regions: request.ack_regions,
@@ -125,7 +125,7 @@ fn alone(request: &Request, change: &Command) -> Request {
     }
 }
 
-/// A refusal that says which change it is about.
+/// Adds the number of the failing change to an error message.
 fn numbered(number: usize, refusal: Refusal) -> Refusal {
     Refusal {
         message: format!("change {number}: {}", refusal.message),
@@ -134,8 +134,7 @@ fn numbered(number: usize, refusal: Refusal) -> Refusal {
 }
 
 impl Replica {
-    /// What an atomic write changes, row by row. The first change that can not be made refuses all of them: nothing is
-    /// written yet.
+    /// Computes the row changes of an atomic write. Nothing is written yet, so an error in one change rejects all of them.
     pub(crate) fn all_changes(
         &mut self,
         turn: &mut Turn<'_>,
@@ -146,7 +145,7 @@ impl Replica {
     ) -> Result<(Vec<Change>, Answer), Refusal> {
         let mut all = Vec::with_capacity(changes.len());
         for (number, change) in (1..).zip(changes) {
-            // Each has a row: it was checked.
+            // `check` has verified that every change has a row.
             let Some(row) = change.row() else {
                 continue;
             };
@@ -158,7 +157,7 @@ impl Replica {
             let (change, _) = made.map_err(|refusal| numbered(number, refusal))?;
             all.push(change);
         }
-        // What a version or a total says of several rows nobody could tell.
+        // No single etag or total describes several rows.
         let answer = Answer::Written {
             etag: Bytes::new(),
             total: 0,

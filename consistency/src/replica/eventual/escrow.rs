@@ -37,17 +37,17 @@ use crate::replica::{Replica, Standing};
 /// Writes that wait for other nodes' shares.
 pub(crate) type ShareWaiters = BTreeMap<JobId, ShareWaiter>;
 
-/// One of them.
+/// A write that waits for shares from other nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareWaiter {
-    /// What it takes, and of which quota.
+    /// The quota, and the amount that the write spends.
     wanted: (Row, u64),
     asked_at: Duration,
 }
 
-/// Who takes.
+/// The side that spends and requests shares.
 impl Replica {
-    /// Whether this node holds all that a request takes from quotas. If others do, they are asked, and the request waits.
+    /// Whether this node's shares cover everything that a command spends. If not, requests the rest from other nodes, and the job waits.
     pub(crate) fn holds_taken(
         &mut self,
         turn: &mut Turn<'_>,
@@ -73,7 +73,7 @@ impl Replica {
         Ok(true)
     }
 
-    /// How much a command takes from which quota.
+    /// The quota that a command spends from, and the amount.
     fn taken<'a>(&self, command: &'a Command) -> Option<(&'a Row, u64)> {
         let Command::Increment(row, amount) = command else {
             return None;
@@ -87,7 +87,7 @@ impl Replica {
         Ok(self.logged_quota(row, record.as_ref().map(|it| &it.state)))
     }
 
-    /// A quota with every own entry counted in, committed in the region or not.
+    /// The state of a quota, including this node's uncommitted entries.
     pub(crate) fn logged_quota(&self, row: &Row, applied: Option<&State>) -> Quota {
         let mut state = State::Quota(Quota::default());
         let logged = self.uncommitted_changes(row).map(|change| &change.state);
@@ -96,18 +96,18 @@ impl Replica {
         }
         match state {
             State::Quota(quota) => quota,
-            // It was one from the beginning.
+            // Unreachable: merging does not change the type of a state.
             _ => Quota::default(),
         }
     }
 
-    /// How much of a quota this node may take by itself.
+    /// The amount of a quota that this node may spend without contacting other nodes.
     pub(super) fn own_share(&self, row: &Row, quota: &Quota) -> u64 {
         if self.rules.broken(Mutant::TakesForeignShares) {
             return quota.share(|_| true);
         }
         match self.membership.standing() {
-            // What its earlier stores held it may have taken late.
+            // The shares of earlier incarnations may have been spent by late writes.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
                 let own = self.logs.origins().iter().filter(present);
@@ -117,7 +117,7 @@ impl Replica {
             Standing::Asking { .. } if self.rules.broken(Mutant::SharesTakenInDoubt) => {
                 quota.share(|node| node == self.me.node)
             }
-            // What earlier starts took may have been lost with the end of the log.
+            // Earlier runs may have spent their shares in entries that were lost with the end of the log.
             Standing::Asking { .. } => {
                 let fresh = self.logs.fresh_origin();
                 fresh.map_or(0, |origin| quota.share_of(*origin))
@@ -126,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// A change of a quota, which also makes the shares that this node stands in for its own. So no node ever has less than nothing, and
-    /// another one may stand in after a move.
+    /// Extends a change so that it also transfers to this node the shares that it holds for former replicas. No share then
+    /// becomes negative, and another node can hold those shares after rebalancing.
     pub(crate) fn with_inherited(
         &self,
         mut change: Quota,
@@ -143,14 +143,14 @@ impl Replica {
         Ok(change)
     }
 
-    /// Whether the replicas of a row are handing over: who stood in for others does no more, and who will does not yet.
+    /// Whether rebalancing is handing over a row's shard. During that time, no replica holds the shares of former replicas.
     fn is_handed_over(&self, row: &Row) -> bool {
         let held = self.shards.get(&row.shard());
         held.is_some_and(|held| held.placement.stage() > Some(Stage::Learning))
     }
 
-    /// Who holds the share that a node's entries make: that node. Where it is none of the row's replicas, since it was one
-    /// or a backup came from another cluster, one of them stands in for it.
+    /// The replica that holds a node's share, which is normally the node itself. If the node is not a replica of the row,
+    /// because it has left or because a backup came from another cluster, one of the replicas holds the share for it.
     pub(super) fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
         let voters = self.shards.get(&row.shard())?.placement.servers();
         if voters.contains(node) {
@@ -163,7 +163,7 @@ impl Replica {
             .filter(|_| !self.is_handed_over(row))
     }
 
-    /// Asks others for what is lacking, if they hold so much together.
+    /// Requests the missing amount from other replicas. Fails if their shares together are too small.
     fn ask_for_shares(
         &mut self,
         turn: &mut Turn<'_>,
@@ -194,7 +194,7 @@ impl Replica {
             }
         }
         if lacking > 0 && self.is_handed_over(&row) {
-            // The rest may be at hand when the move has ended.
+            // The rest may become available when rebalancing ends.
             asked.clear();
         } else if lacking > 0 {
             let message = format!(
@@ -221,7 +221,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What the other replicas that answer hold of a quota, the nearest first.
+    /// The shares of the other reachable replicas, nearest first.
     fn nearest_shares(&self, now: Duration, row: &Row, quota: &Quota) -> Vec<(NodeId, u64)> {
         let held = |(node, peer): (&NodeId, &crate::replica::peer::Peer)| {
             let share = quota.share(|it| self.holder(row, it) == Some(*node));
@@ -239,8 +239,8 @@ impl Replica {
         takers.any(|taker| taker.wanted.0 == *row)
     }
 
-    /// Entries of a shard came, or with `None` some time has passed: writes go on that need not wait any more, or have waited
-    /// long enough to ask again.
+    /// Resumes the waiting writes that can now succeed or fail, or whose request for shares is overdue. `shard` is the shard
+    /// that has received entries, or `None` for a periodic check.
     pub(crate) fn serve_takers(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
         let again = Duration::from_millis(SHARES_AGAIN_MS);
         let mut ready = Vec::new();
@@ -265,9 +265,9 @@ impl Replica {
     }
 }
 
-/// Who gives.
+/// The side that transfers shares.
 impl Replica {
-    /// A node needs more of a quota than it holds.
+    /// Handles a peer's request for shares.
     pub(crate) fn on_ask_share(
         &mut self,
         turn: &mut Turn<'_>,

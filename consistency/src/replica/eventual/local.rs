@@ -28,7 +28,7 @@ use crate::replica::shard::PendingReply;
 use crate::replica::step::{Turn, damaged};
 
 impl Replica {
-    /// Serves a request whose session (if any) is covered here.
+    /// Serves a request. This replica must already have all writes in the request's session token.
     pub(crate) fn serve_local(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -69,7 +69,7 @@ impl Replica {
         Ok(self.local_reply(turn, request, answer, &seen, row.shard()))
     }
 
-    /// Lets a session know that what it was shown as absent had expired: that moment has come, wherever it goes on.
+    /// If a value has expired, adds its expiry time to the session token, so that the session also sees it as expired on other nodes.
     pub(crate) fn pass_on_expiry(&self, seen: &mut Context, state: Option<&State>, at: Hlc) {
         let expired = state.filter(|state| state.is_expired(at));
         if let Some(state) = expired.filter(|_| !self.rules.broken(Mutant::ExpiryNotInToken)) {
@@ -77,15 +77,15 @@ impl Replica {
         }
     }
 
-    /// The moment at which a request reads here: not before any that its session has seen to have come.
+    /// The time at which a request evaluates expiry. It is never earlier than a time that the session has seen.
     fn moment_for(&self, turn: &Turn<'_>, request: &Request) -> Hlc {
-        // What lies further ahead was a mistake of this node's wall clock, mended since.
+        // If the clock is further ahead than this, the cause was a wrong wall clock that has since been corrected.
         let latest = Hlc::from_ms(turn.now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS);
         let moment = self.clock.moment(turn.now).min(latest);
         moment.max(request.context.newest())
     }
 
-    /// What a session learns by reading a row.
+    /// The timestamps that reading a row adds to the session token.
     pub(crate) fn context_of(&self, record: &Record) -> Context {
         if !self.rules.broken(Mutant::TokenFromStamp) {
             return record.context();
@@ -128,7 +128,7 @@ impl Replica {
         let covers_omitted = !self.rules.broken(Mutant::OmittedRowNotInToken);
         let moment = self.moment_for(turn, request);
         let mut visit = |key: &[u8], value: Bytes| {
-            // Most of them may be deleted, and whoever else asks waits meanwhile.
+            // Also limit the visited rows. Most of them may be tombstones, and a long scan delays all other requests.
             if rows.len() >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX {
                 next = Some(match order {
                     Order::Ascending if skips => Order::Descending.position_of(key),
@@ -164,7 +164,7 @@ impl Replica {
         Ok(self.local_reply(turn, request, answer, &seen, shard))
     }
 
-    /// What a reply's context starts from: everything the session had seen before.
+    /// The initial session token of a reply, which covers everything that the session has already seen.
     fn session_base(&self, request: &Request) -> Context {
         match self.rules.broken(Mutant::TokenReplaced) {
             true => Context::new(),
@@ -204,7 +204,7 @@ impl Replica {
         request: &Request,
         shard: ShardId,
     ) -> Result<(), Refusal> {
-        // Reads were served before; every other command names a row.
+        // Reads do not get here, and every other command has a row.
         let Some(row) = request.command.row().cloned() else {
             return Ok(());
         };
@@ -260,7 +260,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What a request changes in one row, and what it is told.
+    /// Computes a request's change to one row, and the answer for the client.
     pub(crate) fn row_change(
         &mut self,
         turn: &mut Turn<'_>,
@@ -303,7 +303,7 @@ impl Replica {
         }
     }
 
-    /// What a command merges into its row, as a join that needs nothing of what was there.
+    /// The state that a command merges into its row. Replicas can merge it regardless of the row's previous state.
     fn local_change(
         &self,
         request: &Request,
@@ -368,7 +368,7 @@ impl Replica {
         })
     }
 
-    /// The removal of every add that is seen here.
+    /// A change that removes all additions of an element that this replica has seen.
     fn removal(&self, before: Option<&State>) -> Element {
         let Some(State::Element(element)) = before else {
             return Element::default();
@@ -401,7 +401,7 @@ impl Replica {
         self.count(before, row, amount, origin)
     }
 
-    /// The origin's new absolute totals of a counter row.
+    /// A change with the origin's new absolute totals for a counter.
     fn count(
         &self,
         before: Option<&State>,
@@ -425,8 +425,8 @@ impl Replica {
         Ok(State::Counter(Counter::of(actor, totals)))
     }
 
-    /// An actor's totals of a row with every own entry counted in, committed in the region or not. The
-    /// maximum: a strong entry among them may carry older totals of the same actor.
+    /// An actor's totals for a counter, including this node's uncommitted entries. Takes the maximum, because the entry of a
+    /// strong write may carry older totals of the same actor.
     fn logged_totals(&self, row: &Row, actor: Actor, applied: (u64, u64)) -> (u64, u64) {
         let changes = self.uncommitted_changes(row);
         changes
@@ -468,8 +468,8 @@ impl Replica {
             .map_or(0, |log| log.logged)
     }
 
-    /// How old what is read here may be: the longest time since any other replica's state was
-    /// known here completely. Rests on no wall clock. Unknown where own writes may be missing.
+    /// An upper bound for the staleness of a local read: the longest time since this node last had all writes of another replica. It does
+    /// not depend on wall clocks. Returns `None` if no bound is known, for example because this node may lack its own writes.
     pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
         if !self.votes() || self.lacks_missed(shard) || self.is_unrecoverable(shard) {
             return None;
@@ -502,7 +502,7 @@ impl Replica {
     }
 }
 
-/// The row's version and total as this replica sees it right after the change.
+/// The etag and total that the row will have on this replica after the change.
 fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
     // A register's etag names the write itself, even if another write wins.
     if matches!(change, State::Register(_)) {

@@ -23,14 +23,14 @@ use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use bounded_map::{BoundedMap, HashedKey};
 
-/// Answers that are remembered, at most: of each (session, row) the latest.
+/// The maximum number of remembered answers. Only the latest answer for each session and row is kept.
 const ANSWERS_MAX: usize = 65_536;
 
-/// Sessions of which only the latest request is remembered whose answer was forgotten, at most. A client has as many as it makes
-/// calls at once, so that those which write often stay.
+/// The maximum number of sessions for which the highest request number is remembered after its answer was evicted. A client
+/// uses one session per concurrent call, so the sessions that write often stay in the table.
 const SESSIONS_MAX: usize = 65_536;
 
-/// Requests that other nodes took, at most: those that a client may still repeat here.
+/// The maximum number of remembered requests that other nodes accepted, and that a client may still retry here.
 const ELSEWHERE_MAX: usize = 65_536;
 
 /// A session.
@@ -54,42 +54,42 @@ impl HashedKey for (u64, Row) {
     }
 }
 
-/// The requests that may be repeated, so that none takes effect twice: neither one that says it is a retry nor one that does not.
+/// Recent write requests, remembered so that none takes effect twice, whether or not it is marked as a retry.
 ///
-/// A restart forgets them; one from before is answered `UNKNOWN_OUTCOME`, never executed again.
+/// They are not stored. A request from before a restart fails with `UNKNOWN_OUTCOME`, and is never executed again.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentRequests {
-    /// The latest request of each (session, row) that this start took.
+    /// The latest request of each session and row that this node has accepted since startup.
     answers: BoundedMap<(u64, Row), AcceptedRequest>,
-    /// Of those that are forgotten, the highest number of each session, and the newest clock value that any of them named.
+    /// For each session, the highest number and the newest issue time among the requests that were evicted from `answers`.
     passed: BoundedMap<u64, (u32, Hlc)>,
-    /// Sessions and numbers of requests that came with the entries of other nodes.
+    /// The sessions and numbers of the requests in other nodes' log entries.
     elsewhere: BoundedMap<(u64, u32), ()>,
-    /// A request issued before this may have been taken and forgotten.
+    /// A request that was issued before this time may have been accepted and then evicted.
     watermark: Hlc,
-    /// The same as long as it is not known that the store lost nothing.
+    /// The watermark to use while the store may have lost data.
     watermark_in_doubt: Hlc,
-    /// Whether rebalancing added this node to the cluster in this start.
+    /// Whether rebalancing has added this node to the cluster since startup.
     has_joined: bool,
 }
 
-/// A request that was taken: the entry it became, and what it is told when that is durable.
+/// A request that this node has accepted or forwarded.
 #[derive(Clone, Debug)]
 struct AcceptedRequest {
     id: RequestId,
-    /// The entry it became and what it is told; `None` when another node was asked to take it.
+    /// The request's log entry, and the answer to send once that entry is durable. `None` if the request was forwarded.
     here: Option<(Dot, Answer, Context)>,
 }
 
-/// What is known of a request's past.
+/// Whether a request was accepted before.
 enum RetryStatus {
-    /// It was not taken before.
+    /// The request is new.
     New,
-    /// This start took it: the entry, and what it is told.
+    /// This node accepted the request in its current run, with this entry and this answer.
     Here(Dot, Answer, Context),
-    /// A later one of its session was taken; so may this one have been.
+    /// A later request of the same session was accepted, so this one may have been accepted too.
     Overtaken,
-    /// It may have been taken; why nobody can tell here.
+    /// The request may have been accepted. The message explains why this node cannot tell.
     Unclear(&'static str),
 }
 
@@ -105,15 +105,15 @@ impl RecentRequests {
         }
     }
 
-    /// A start began: what an earlier one may have taken was issued at most this far ahead of a clock that
-    /// showed less then, however old the store is that this start found. (A clock that was set back by more in
-    /// between, and a store that went back as well, are two faults at once: then a retry may be taken again.)
+    /// Sets `watermark_in_doubt` at startup. An earlier run accepted only issue times up to `CLOCK_AHEAD_MAX_MS` ahead of
+    /// its wall clock, so this bound holds however old the store is. A retry can be applied twice only after two faults at
+    /// once: the store was rolled back, and the wall clock was set back too far.
     pub(crate) fn begin_start(&mut self, now: Now) {
         let newest = Hlc::from_ms(now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS + 1);
         self.watermark_in_doubt = self.watermark.max(newest);
     }
 
-    /// The store is what it is: what it lost is not remembered, as what was forgotten is not.
+    /// Makes `watermark_in_doubt` permanent after recovery, so that lost requests are treated like evicted ones.
     pub(crate) fn end_doubt(&mut self) {
         self.watermark = self.watermark.max(self.watermark_in_doubt);
     }
@@ -124,7 +124,7 @@ impl RecentRequests {
         self.has_joined = true;
     }
 
-    /// A request was taken here.
+    /// Records a request that this node has accepted.
     pub(crate) fn remember_here(
         &mut self,
         row: Row,
@@ -137,13 +137,13 @@ impl RecentRequests {
         self.remember(row, AcceptedRequest { id, here });
     }
 
-    /// A request was handed to another node, which may have taken it.
+    /// Records a request that was forwarded to another node, which may have accepted it.
     pub(crate) fn remember_elsewhere(&mut self, row: Row, id: RequestId) {
         self.remember(row, AcceptedRequest { id, here: None });
     }
 
-    /// The node that was asked to take it surely did not. Its record stood for the earlier requests of its session, too, which stay
-    /// remembered as possibly taken.
+    /// Removes a forwarded request that the other node has definitely rejected. Its record also covered the session's
+    /// earlier requests, so those stay marked as possibly accepted.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
         let elsewhere = |taken: &&AcceptedRequest| taken.id.seq == id.seq && taken.here.is_none();
@@ -157,7 +157,8 @@ impl RecentRequests {
         }
     }
 
-    /// Entries went to other places, under new clock values: who repeats their requests waits for those.
+    /// Updates the remembered answers after entries were appended again with new positions and timestamps. A retry then
+    /// waits for the new entry.
     pub(crate) fn moved(
         &mut self,
         region: RegionId,
@@ -173,7 +174,7 @@ impl RecentRequests {
         }
     }
 
-    /// An entry of another node says which request it was.
+    /// Records the request ID in another node's log entry.
     pub(crate) fn taken_elsewhere(&mut self, id: RequestId) {
         self.elsewhere.insert((id.session, id.seq), ());
     }
@@ -181,7 +182,7 @@ impl RecentRequests {
     fn remember(&mut self, row: Row, mut taken: AcceptedRequest) {
         let key = (taken.id.session, row);
         if let Some(before) = self.answers.get(&key) {
-            // When it is forgotten, what stands for it must cover all of them.
+            // Keep the newest issue time, so that the watermark covers all these requests when the record is evicted.
             let issued = taken.id.issued.max(before.id.issued);
             if before.id.seq > taken.id.seq {
                 taken = before.clone();
@@ -193,7 +194,7 @@ impl RecentRequests {
         }
     }
 
-    /// An answer is forgotten, not that there was a request.
+    /// Remembers that a request existed after its answer has been evicted.
     fn pass(&mut self, id: RequestId) {
         let (seq, issued) = match self.passed.get(&id.session) {
             Some((seq, issued)) => (id.seq.max(*seq), id.issued.max(*issued)),
@@ -204,7 +205,7 @@ impl RecentRequests {
         }
     }
 
-    /// What became of a request, as far as memory goes. One that was issued before `watermark` may be forgotten.
+    /// Looks up whether a request was accepted before. A request that was issued before `watermark` may have been evicted.
     fn past(&self, id: RequestId, row: &Row, watermark: Hlc) -> RetryStatus {
         match self.answers.get(&(id.session, row.clone())) {
             Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
@@ -236,14 +237,14 @@ impl RecentRequests {
 }
 
 impl Replica {
-    /// The node that took the first attempt of a write below strong, where that is another one: only it knows the outcome.
+    /// The other node, if any, that received the first attempt of an eventual or session write. Only that node knows the outcome.
     pub(crate) fn first_taken_by(&self, request: &Request) -> Option<NodeId> {
         let (node, _) = request.retry_of?;
         let elsewhere = node != self.me.node && !self.rules.broken(Mutant::RetryTakenElsewhere);
         (elsewhere && is_remembered_here(request)).then_some(node)
     }
 
-    /// Refuses a write that has to wait here or to be handed on, if it may have been taken before.
+    /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the job has ended.
     pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
         let Some(request) = self.jobs.get(&id).map(|job| &job.request) else {
             return true;
@@ -271,8 +272,8 @@ impl Replica {
         true
     }
 
-    /// Makes a write below strong ready to be handed to a node that has not seen it. That one relies on this node's word that
-    /// it is new, since it can not know its past. Later ones may have been taken while this one waited.
+    /// Prepares an eventual or session write for forwarding to a node that has not seen it. That node cannot check for earlier attempts, so
+    /// this node must confirm that the request is new. Later requests of the session may have been accepted while this one waited.
     pub(crate) fn vouch_for(
         &mut self,
         turn: &Turn<'_>,
@@ -300,7 +301,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Answers a request that was taken before, when what it wrote is durable where it wants it.
+    /// If the request was accepted before, repeats its answer once its entry is durable in the requested regions. Returns
+    /// whether the request was such a retry.
     pub(crate) fn answer_again(
         &mut self,
         turn: &mut Turn<'_>,
@@ -322,7 +324,8 @@ impl Replica {
         Ok(true)
     }
 
-    /// A repeated request, whether it says so or not: answered from memory or not at all, never executed twice.
+    /// Returns the entry and the reply of a repeated request, even if it is not marked as a retry. Fails if the outcome is
+    /// not known, so that no request is executed twice.
     fn recall(
         &mut self,
         turn: &mut Turn<'_>,
@@ -359,9 +362,9 @@ impl Replica {
         }
     }
 
-    /// A request that was issued before this and is not remembered may have been taken by an earlier start. A store that went
-    /// back in time does not name a watermark for what came after it: then only those are taken that are no retries.
-    /// The same holds for a new node, which does not know the requests of its predecessor.
+    /// The issue time before which an unknown request may have been accepted by an earlier run. A store that was rolled back
+    /// has a watermark that is too low, so retries get a higher one until the store is confirmed. The same applies to a new
+    /// node, which does not know the requests of its predecessor.
     fn recall_watermark(&self, request: &Request) -> Hlc {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;
@@ -384,7 +387,7 @@ const TAKEN_HERE: &str = "this node accepted an earlier attempt of this request;
     was applied";
 const OVERTAKEN: &str = "a later request from this session was already accepted";
 
-/// Strong writes are remembered with the value that they wrote.
+/// Whether [`RecentRequests`] tracks this request. The request ID of a strong write is stored with the row's value instead.
 fn is_remembered_here(request: &Request) -> bool {
     request.level != Level::Strong && !request.command.is_read()
 }

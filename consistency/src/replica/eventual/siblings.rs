@@ -17,7 +17,7 @@ use crate::replica::replies::unwritable;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// What a command merges into a row of siblings; `None` when it is no write of theirs.
+    /// The state that a command merges into a multi-value register, or `None` if the command is not such a write.
     pub(crate) fn sibling(
         &self,
         command: &Command,
@@ -44,8 +44,8 @@ impl Replica {
         Some(Siblings::change(before, name, value, &seen).map_err(unwritable))
     }
 
-    /// An own entry goes to the log that is open now. Nobody has applied it, so its values take the names of their new place: under
-    /// the old ones a reader might seem to have seen what stands before them at their old places.
+    /// Gives the siblings in a local entry the ID of the entry's new position, before it is appended to the currently open log. No replica
+    /// has applied the entry yet. With the old ID, a reader could appear to have seen the writes that precede the old position.
     pub(crate) fn rename_siblings(
         &mut self,
         turn: &mut Turn<'_>,

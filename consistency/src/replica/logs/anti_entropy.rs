@@ -36,7 +36,7 @@ use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
 
 impl Shard {
-    /// The nodes whose entries are applied here further than `replica` has confirmed holding them.
+    /// The writers whose logs this node has applied further than `replica` has acknowledged.
     pub(crate) fn writers_unconfirmed_by(&self, replica: NodeId) -> impl Iterator<Item = NodeId> {
         self.logs.iter().filter_map(move |(origin, log)| {
             let confirmed = self.acknowledged.get(&(*origin, replica)).copied();
@@ -59,7 +59,7 @@ impl Replica {
         peer.map_or([0; EXCHANGE_GROUPS], |peer| peer.digests)
     }
 
-    /// The peer's vectors differ from ours.
+    /// Starts an exchange with a peer whose digest differs, at most once per idle heartbeat interval.
     pub(crate) fn begin_exchange(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         let now = turn.now.monotonic;
         let Some(peer) = self.peers.get_mut(&with).filter(|p| p.exchange_at <= now) else {
@@ -96,8 +96,8 @@ impl Replica {
             .collect()
     }
 
-    /// A peer shows digests by group: it gets our vectors of the groups that differ, as many as an answer
-    /// holds. The next answer goes on where this one ended, so that every shard has its turn.
+    /// Replies with the version vectors of the groups whose digests differ, as many as fit into one reply. The next reply
+    /// continues where this one ends, so that every shard is eventually covered.
     pub(crate) fn on_exchange_request(
         &mut self,
         turn: &mut Turn<'_>,
@@ -136,7 +136,7 @@ impl Replica {
         self.send(turn, from, Message::ExchangeReply { vectors });
     }
 
-    /// A peer's vectors: pull where it is ahead, the largest lag first.
+    /// Pulls the shards in which the peer's version vectors are ahead, starting with the largest lag.
     pub(crate) fn on_exchange_reply(
         &mut self,
         turn: &mut Turn<'_>,
@@ -160,8 +160,8 @@ impl Replica {
         self.catch_up(turn, from, lags);
     }
 
-    /// A peer is ahead in these shards, by so much: pulls them, as many at once as may be. What another one is asked for
-    /// waits until that has answered: both would send the same, over a border each.
+    /// Records how far a peer is ahead in these shards, and starts as many pulls as the limit allows. A shard that is being
+    /// pulled from another peer waits for that reply, because both peers would send the same entries between regions.
     pub(crate) fn catch_up(
         &mut self,
         turn: &mut Turn<'_>,
@@ -170,7 +170,7 @@ impl Replica {
     ) {
         let now = self.asked_at(turn);
         for (shard, lag) in lags {
-            // The first copy of a shard comes from the nearest replica alone.
+            // A shard transfer uses only the nearest replica.
             if !self.is_copying(shard)
                 && let Some(peer) = self.peers.get_mut(&from)
             {
@@ -186,7 +186,7 @@ impl Replica {
         }
     }
 
-    /// A peer has sent what it was asked for of a shard: others that are ahead there have their turn.
+    /// After a pull has been answered, lets the other peers that are ahead in the shard be pulled.
     pub(crate) fn ask_others(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let ahead = self
             .peers
@@ -198,7 +198,7 @@ impl Replica {
         }
     }
 
-    /// The moment by which pulls are timed.
+    /// The time that is used for pull timeouts.
     fn asked_at(&self, turn: &Turn<'_>) -> Duration {
         match self.rules.broken(Mutant::PullNotRepeated) {
             true => Duration::ZERO,
@@ -218,7 +218,7 @@ impl Replica {
             .collect()
     }
 
-    /// Asks a peer for what it has beyond our prefixes, unless enough is under way already.
+    /// Requests the entries beyond the local version vector from a peer, unless too many pulls are in flight.
     pub(crate) fn pull(
         &mut self,
         turn: &mut Turn<'_>,
@@ -247,7 +247,7 @@ impl Replica {
         self.send(turn, from, pull);
     }
 
-    /// The stored entries that follow these prefixes, and whether there are more than one answer holds.
+    /// Returns the stored entries beyond the positions in `have`, and whether more remain than fit into one reply.
     pub(crate) fn entries_beyond(
         &self,
         turn: &Turn<'_>,
@@ -263,7 +263,7 @@ impl Replica {
         read_runs(turn, shard, missing, self.batches.pull_bytes)
     }
 
-    /// Answers a pull with those.
+    /// Replies to a pull with these entries.
     pub(crate) fn send_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -283,14 +283,14 @@ impl Replica {
                 more,
             },
         );
-        // Whoever pulled the end has its closed timestamp right behind it: the link keeps the order.
+        // Send a heartbeat after the last entries. The connection preserves order, so the peer can advance its closed timestamp at once.
         let now = turn.now.monotonic;
         if !more && !self.peers.get(&from).is_none_or(|p| p.just_sent(now)) {
             turn.emit(InternalEvent::HeartbeatDue(from));
         }
     }
 
-    /// Up to when each node's writes to a shard are known here, and the prefixes that hold them.
+    /// The closed timestamp of each writer of a shard, with the log positions that it depends on.
     pub(crate) fn statements(&mut self, turn: &Turn<'_>, shard: ShardId) -> Vec<Statement> {
         let own = self.clock.read(turn.now);
         let Some(held) = self.shards.get(&shard) else {
@@ -313,7 +313,7 @@ impl Replica {
         held.placement.writers().nodes().map(statement).collect()
     }
 
-    /// Entries asked for arrive.
+    /// Handles the reply to a pull.
     pub(crate) fn on_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -337,11 +337,11 @@ impl Replica {
         }
         let whole = self.believe_statements(shard, &statements) && !more;
         self.progressed(turn, shard);
-        // Entries that can not be taken would be sent again and again: the next exchange tries again.
+        // Pull again only after progress. Rejected entries would be sent in an endless loop, so they wait for the next exchange.
         if more && self.applied_in(shard) > before {
             self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
-            // An answer that was asked for in this start, and no gap before what it brought.
+            // This run requested the reply, and no entry is missing up to the stated positions.
             turn.emit(InternalEvent::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
@@ -350,14 +350,15 @@ impl Replica {
         }
     }
 
-    /// So many bytes of a shard have come: they count where it is copied at a rate.
+    /// Counts received bytes against the rate limit, if the shard is being copied at a limited rate.
     pub(crate) fn note_copied(&mut self, now: Duration, shard: ShardId, bytes: usize) {
         if let Some(rate) = self.copy_rate(shard) {
             self.membership.note_copied(now, bytes, rate);
         }
     }
 
-    /// Takes the closed timestamps that a peer hands on, where the entries are here on which they rest; whether all of those are.
+    /// Adopts each forwarded closed timestamp if this node has the entries that it depends on. Returns whether this node has
+    /// the entries for all of them.
     pub(crate) fn believe_statements(&mut self, shard: ShardId, statements: &[Statement]) -> bool {
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         let Some(held) = self.shards.get_mut(&shard) else {
@@ -378,13 +379,14 @@ impl Replica {
         whole
     }
 
-    /// How many entries of a shard are applied.
+    /// The number of applied entries in a shard.
     pub(crate) fn applied_in(&self, shard: ShardId) -> Seq {
         let held = self.shards.get(&shard);
         held.map_or(0, |held| held.logs.values().map(|log| log.applied).sum())
     }
 
-    /// Prefixes of a shard grew: stated ends may be reached, sessions may be covered.
+    /// Called when a shard's version vector has advanced. This node may have caught up with a peer, and waiting sessions may
+    /// be able to continue.
     pub(crate) fn progressed(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let Some(held) = self.shards.get(&shard) else {
             return;
@@ -398,7 +400,7 @@ impl Replica {
         turn.emit(InternalEvent::Progressed(shard));
     }
 
-    /// A node's logs ended before what it had stated of them: what is not missing any more is not waited for.
+    /// Stops waiting for entries that a node announced but that no longer exist, because its logs ended earlier.
     pub(crate) fn forget_reached(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
@@ -412,7 +414,7 @@ impl Replica {
     }
 }
 
-/// Reads the stored entries of these logs, about `budget` bytes at most, and whether there is more.
+/// Reads about `budget` bytes of the given entries. Also returns whether more entries remain.
 fn read_runs(
     turn: &Turn<'_>,
     shard: ShardId,

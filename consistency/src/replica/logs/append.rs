@@ -34,7 +34,7 @@ const GIVEN_UP: &str = "this node detected that it had lost data before the writ
     the key on another node, and write it again if the write is missing";
 
 impl Replica {
-    /// Appends an entry to the own log of a shard; replies may wait for its durability.
+    /// Appends an entry to this node's log of a shard. The `waiting` replies are sent once the entry is durable in enough regions.
     pub(crate) fn append(
         &mut self,
         turn: &mut Turn<'_>,
@@ -73,7 +73,7 @@ impl Replica {
         wait_for(&mut self.jobs, held, dot, waiting);
         let own = OwnEntry { seq, entry, record };
         if alone && applied + 1 == seq {
-            // Committed as it is written, as most entries are: it need not be remembered first.
+            // Fast path for most entries: the write itself commits the entry, so it is never tracked as uncommitted.
             return self.commit(turn, shard, origin, &[own]);
         }
         self.logs
@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    /// Tells who waits for an own entry that this node will not have it committed.
+    /// Fails the requests that wait for an entry that this node will not commit.
     pub(crate) fn refuse_given_up(
         &mut self,
         turn: &mut Turn<'_>,
@@ -100,7 +100,7 @@ impl Replica {
         }
     }
 
-    /// Lets a reply wait for an own entry that was appended earlier.
+    /// Makes a reply wait for an entry that this node appended earlier.
     pub(crate) fn await_entry(
         &mut self,
         turn: &mut Turn<'_>,
@@ -116,20 +116,21 @@ impl Replica {
         self.ship_again(turn, shard, dot);
     }
 
-    /// Sends the region's other replicas what they were not sent of an own log's uncommitted end.
+    /// Sends each neighbour the uncommitted entries of a local log that it has not been sent yet.
     fn push(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
         for node in self.neighbours(shard) {
             self.push_to(turn, shard, origin, node);
         }
     }
 
-    /// What was just appended goes out at once; a backlog piece by piece, as it is acknowledged.
+    /// Sends a new entry immediately. A backlog is sent in chunks, each after the previous one is acknowledged.
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let takes = self.peers.get(&node).is_some_and(|p| p.up)
             && self.committers(shard).is_some_and(|it| it.has(node));
-        // An old copy of a store writes again what lies behind the ends of a roster. That may be deleted and forgotten by now.
+        // A store that was rolled back could resend entries beyond the log ends in a roster. Their rows may have been
+        // deleted since, and the tombstones collected.
         let is_sure = self.remembers_promises(shard) || self.rules.broken(Mutant::PushedInDoubt);
-        // Between two terms everything waits here.
+        // Nothing is pushed between two terms.
         let Some(term) = self.open_term(shard).filter(|_| takes && is_sure) else {
             return;
         };
@@ -164,7 +165,7 @@ impl Replica {
                 first,
                 entries,
             },
-            // A pull may have brought entries of a later term, in whose places the neighbour holds void ones.
+            // A pull may have delivered entries of a later term, at positions where the neighbour has void entries.
             committed: if may_be_void { 0 } else { held.applied(origin) },
             silent: false,
             others: held.other_ends(origin),
@@ -175,7 +176,7 @@ impl Replica {
         self.send(turn, node, Message::Append(append));
     }
 
-    /// A stream to a replica stands: nothing sent before is under way any more.
+    /// Resends the uncommitted entries to a neighbour that has reconnected, because earlier pushes are no longer in flight.
     pub(crate) fn push_from_start(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if !self.is_near(node) {
             return;
@@ -192,7 +193,7 @@ impl Replica {
         }
     }
 
-    /// Pushes again what was lost on its way or is not acknowledged for other reasons.
+    /// Resends the entries that neighbours have not acknowledged in time.
     pub(crate) fn push_again(&mut self, turn: &mut Turn<'_>) {
         for (shard, origin) in self.logs.uncommitted.logs() {
             for node in self.neighbours(shard) {
@@ -212,13 +213,13 @@ impl Replica {
             held.pushed.remove(&(origin, node));
         }
         self.push_to(turn, shard, origin, node);
-        // A probe must not make this step one that says something.
+        // A note is an effect, so add one only if the step already has effects.
         if again && turn.has_said() {
             turn.note(Note::PushedAgain);
         }
     }
 
-    /// Own entries up to `upto` are durable on a majority of the region: they count from now on.
+    /// Commits this node's entries up to `upto`, which a majority of the region has stored durably.
     pub(crate) fn commit_own(
         &mut self,
         turn: &mut Turn<'_>,
@@ -253,8 +254,8 @@ impl Replica {
         turn.emit(InternalEvent::Committed(shard));
     }
 
-    /// Own entries up to `upto` count as uncommitted no longer, and are not shipped: they are void, or have come back from a peer. No
-    /// later push may say that nothing older is missing.
+    /// Removes the uncommitted entries up to `upto` without shipping them, because they are void or a peer has returned them
+    /// as committed. Later pushes then show a gap, so that receivers do not assume that they have all older entries.
     pub(crate) fn drop_uncommitted(
         &mut self,
         shard: ShardId,
@@ -283,7 +284,7 @@ impl Replica {
         taken
     }
 
-    /// Answers whoever waited for one of these own entries and has it durable where it wants it.
+    /// Sends the replies that wait for these entries, if the entries are durable in enough regions.
     pub(super) fn release(
         &mut self,
         turn: &mut Turn<'_>,
@@ -334,7 +335,7 @@ impl Replica {
             regions.len() > usize::from(waiting.ack_regions),
             "a write must be durable in the requested regions before its reply"
         );
-        // A strong reply names the quorum that chose it; other writes, where they are durable.
+        // The receipt of a strong write lists its quorum. Other receipts list the regions in which the write is durable.
         if let Ok(reply) = &mut waiting.result
             && reply.level != Level::Strong
         {
@@ -347,7 +348,7 @@ impl Replica {
         self.finish(turn, waiting.job, waiting.result);
     }
 
-    /// Entries of a peer's own log arrive, pushed by the peer.
+    /// Handles entries that a peer pushes from its own log.
     pub(crate) fn on_append(&mut self, turn: &mut Turn<'_>, from: NodeId, append: Append) {
         let Append {
             shard,
@@ -364,7 +365,7 @@ impl Replica {
             return;
         }
         let last = last_of(&run);
-        // The message tells whether it is committed: during a move its sender may go by another set than this node.
+        // The message determines whether the entries are committed, because during rebalancing the sender may use a different replica set.
         let near = match self.rules.broken(Mutant::PushTakenForCommitted) {
             true => self.commits_for(shard, from),
             false => self.is_near(from) && committed < last,
@@ -404,7 +405,7 @@ impl Replica {
         }
     }
 
-    /// The peer's log is committed in its region: what is logged here may be applied.
+    /// Applies the logged entries of a neighbour that has reported them as committed.
     pub(crate) fn on_committed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -425,7 +426,7 @@ impl Replica {
         self.progressed(turn, shard);
     }
 
-    /// A peer holds our log durably up to here.
+    /// Handles a peer's confirmation that it has stored this node's log durably up to `seq`.
     pub(crate) fn on_acknowledge(
         &mut self,
         turn: &mut Turn<'_>,
@@ -449,7 +450,7 @@ impl Replica {
         *known = before.max(seq.min(if may_be_void { log.applied } else { log.logged }));
         let now_held = *known;
         if now_held == before {
-            // It holds no more than it did: what is under way to it may have met a gap.
+            // The peer has made no progress, so the entries in flight may have arrived after a gap.
             self.push_again_to(turn, shard, origin, from);
             return;
         }
@@ -461,7 +462,7 @@ impl Replica {
         self.push_to(turn, shard, origin, from);
     }
 
-    /// Commits an own log as far as a majority holds it.
+    /// Commits a local log up to the position that a majority of the region has stored.
     fn commit_held(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_commit(shard)) else {
             return;
@@ -479,7 +480,7 @@ impl Replica {
         }
     }
 
-    /// Other replicas commit now: they may hold what is uncommitted, or have to be sent it.
+    /// Called when the replicas that commit entries have changed. Commits the entries that they already have, and sends them the rest.
     pub(crate) fn follow_committers(&mut self, turn: &mut Turn<'_>) {
         for (shard, origin) in self.logs.uncommitted.logs() {
             self.commit_held(turn, shard, origin);
@@ -487,8 +488,8 @@ impl Replica {
         }
     }
 
-    /// This node votes again, so its uncommitted entries are not void. Where a move has left it to commit alone meanwhile, no
-    /// acknowledgement will come for them.
+    /// Commits pending entries when this node votes again, which proves that they are not void. If rebalancing has made this
+    /// node the only replica in its region, no acknowledgement would trigger the commit.
     pub(crate) fn commit_what_waited(&mut self, turn: &mut Turn<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {
@@ -497,7 +498,7 @@ impl Replica {
         }
     }
 
-    /// Tells an origin how far its log is held durably here.
+    /// Reports to a log's writer how far this node has stored the log durably.
     pub(crate) fn acknowledge(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
         let held = self.shards.get(&shard);
         let Some(log) = held.and_then(|held| held.logs.get(&origin)) else {
@@ -517,7 +518,7 @@ impl Replica {
         }
     }
 
-    /// Reads back own entries that were logged but not committed before a restart.
+    /// Loads this node's entries that were logged but not committed before a restart.
     pub(crate) fn restore_uncommitted(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         for (shard, held) in &mut self.shards {
             for origin in &self.logs.origins.all {
@@ -528,7 +529,8 @@ impl Replica {
                     let key = layout::entry(*shard, *origin, seq);
                     let Some(record) = reader.get(Family::Log, &key)? else {
                         if *self.membership.standing() == Standing::Lost {
-                            // The store came back shorter and had dropped it. Others have what it did.
+                            // The store deleted this entry after truncation, and then lost its newest log positions. Other
+                            // replicas have the entry's effects.
                             log.logged = seq - 1;
                             break;
                         }
@@ -557,13 +559,13 @@ impl Replica {
     }
 }
 
-/// The seq of a run's last entry.
+/// The sequence number of a run's last entry.
 pub(super) fn last_of(run: &Run) -> Seq {
     let behind = run.first.saturating_add(run.entries.len() as Seq);
     behind.saturating_sub(1)
 }
 
-/// As many of the entries as one push holds.
+/// Returns the leading entries that fit into one push.
 pub(crate) fn first_piece<'a>(
     entries: impl Iterator<Item = &'a Bytes>,
     mut room: usize,
@@ -576,7 +578,7 @@ pub(crate) fn first_piece<'a>(
     entries.take_while(fits).cloned().collect()
 }
 
-/// Lets replies wait for an own entry. Drops the replies whose jobs have ended.
+/// Makes replies wait for a local entry. Drops the replies whose jobs have ended.
 fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, mut waiting: Vec<PendingReply>) {
     waiting.retain(|it| match jobs.get_mut(&it.job) {
         Some(job) => {
@@ -596,7 +598,7 @@ fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, mut waiting: Vec<Pendin
     }
 }
 
-/// The regions in which an own entry is durable on a majority of the replicas.
+/// The regions in which a majority of the replicas has stored a local entry durably.
 fn durable_regions(held: &Shard, own: RegionId, origin: Origin, seq: Seq) -> Vec<RegionId> {
     let holds = |node: NodeId| {
         let known = held.acknowledged.get(&(origin, node));

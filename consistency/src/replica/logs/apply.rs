@@ -19,8 +19,8 @@ use crate::replica::logs::append::last_of;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Applies committed entries; `false` when there is a gap before them. What is merely logged here never counts by lying before
-    /// them: it may be void.
+    /// Stores and applies committed entries. Returns `false` if they do not directly follow the applied entries. Entries
+    /// that are only logged cannot fill that gap, because they may be void.
     pub(crate) fn take_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, run: Run) -> bool {
         let held = self.shards.get(&shard);
         let follows = held.is_none_or(|held| run.first <= held.applied(run.origin) + 1);
@@ -29,7 +29,7 @@ impl Replica {
             && self.take_run(turn, shard, run, last)
     }
 
-    /// Logs a run of entries and applies what is committed; `false` when there is a gap before it.
+    /// Logs a run of entries, and applies those that are committed. Returns `false` if there is a gap before the run.
     pub(crate) fn take_run(
         &mut self,
         turn: &mut Turn<'_>,
@@ -50,12 +50,12 @@ impl Replica {
         let first_fresh = run.first.max(applied.saturating_add(1));
         let mut fresh = Vec::with_capacity(run.entries.len());
         for (seq, record) in (run.first..).zip(run.entries) {
-            // Those in between are there already, unless the store came back shorter and had dropped them.
+            // Skip only applied entries. A logged entry is written again, because a store that was rolled back may have deleted it.
             if seq <= applied {
                 continue;
             }
             let Ok(entry) = Entry::from_record(&record) else {
-                // A newer format, or damage on the way: what follows cannot be taken either.
+                // The entry has a newer format or was damaged in transit. The following entries cannot be stored without it.
                 turn.note(Note::DamageMet);
                 break;
             };
@@ -79,7 +79,7 @@ impl Replica {
         if more {
             (log.logged, log.bytes) = (logged, bytes);
             turn.move_log(shard, origin);
-            // In one batch with the entries: their places are told again should their writer forget them.
+            // Store the writer's progress in the same batch, so that this node can detect it if the writer loses these entries.
             self.store_seen_of(turn, origin.node);
         }
         self.apply_entries(turn, shard, origin, committed.min(logged), |seq| {
@@ -90,7 +90,7 @@ impl Replica {
             if more {
                 self.meet_own_entries(turn, shard, origin);
             }
-            // Others hold more of an own log than was known here: it is committed.
+            // If a peer returns entries of a local log as committed, they are no longer pending here.
             let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
             self.drop_uncommitted(shard, origin, applied);
             self.release(turn, shard, origin, 0..=applied);
@@ -98,15 +98,15 @@ impl Replica {
         true
     }
 
-    /// Others hold more of an own log than this store. Nothing of an own log leaves before it is durable: so the store came
-    /// back shorter. Of a log that ended with an earlier loss somebody may have kept more than was found then.
+    /// Called when a peer has more of this node's log than the local store has. Entries leave the writer only when they are durable, so the
+    /// store has lost data. The exception is a log that ended with an earlier loss, of which a peer may have kept more than recovery found.
     pub(crate) fn meet_own_entries(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
-        // Peers that lack them have to hear of them, as of what is assigned here.
+        // Announce the entries like new local ones, so that peers that lack them pull them.
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
         let ended = held.is_some_and(|held| held.ends.contains_key(&origin))
             || self.has_ended_with_loss(origin);
-        // A learner gets back what it wrote when it held the shard before.
+        // A new replica gets back the entries that it wrote when it held the shard earlier.
         if !ended && !self.is_learner(shard) {
             self.lose_data(turn);
         }
@@ -156,7 +156,7 @@ impl Replica {
             };
             let _ = self.take_clock(entry.hlc);
             self.apply_entry(turn, region, entry);
-            // A learner also copies the logs of the former holder of its number.
+            // A new replica also copies the logs of the node that previously had its node number.
             let is_foreign = origin.node != self.me.node
                 || (self.is_learner(shard)
                     && !self.rules.broken(Mutant::PredecessorRequestRepeated));
@@ -208,7 +208,7 @@ impl Replica {
         {
             turn.note(Note::Merged);
         }
-        // A retired row was deleted long ago: who replaces it need not know it.
+        // Replacing a retired tombstone is not a conflict, because the writer need not have seen it.
         if let Some(before) = before.as_ref().filter(|it| !it.retired) {
             self.keep_loser(turn, &change.row, &before.state, &change.state);
         }
@@ -230,7 +230,7 @@ impl Replica {
         }
     }
 
-    /// Joins a chosen value into the eventual view without a log entry. Only mutants call it.
+    /// Merges a chosen value into the eventual view without a log entry. Only mutants call it.
     pub(crate) fn join_view(&mut self, turn: &mut Turn<'_>, change: &Change, entry: &Entry) {
         if let Ok(before) = self.record(turn, &change.row) {
             let (record, _) = Record::apply(before, self.me.region, entry, change, self.rules);
@@ -239,7 +239,7 @@ impl Replica {
     }
 }
 
-/// Whether another region changed the row after the entry was written: neither saw the other.
+/// Whether another region changed the row with a later timestamp than the entry's, so that neither write saw the other.
 fn concurrent(before: &Record, region: RegionId, entry: &Entry) -> bool {
     let other = |(r, hlc): (RegionId, Hlc)| r != region && hlc > entry.hlc;
     before.touched.iter().any(other)

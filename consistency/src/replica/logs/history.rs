@@ -39,15 +39,15 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
-/// A place in a log, and a clock value that no entry up to there exceeds.
+/// A position in a log, and an upper bound for the timestamps of the entries up to that position.
 pub(crate) type LogPosition = (Seq, Hlc);
 
-/// How far a log had come when a segment was closed.
+/// The position of a log when a segment was closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct SegmentMark {
     closed: Hlc,
     end: LogPosition,
-    /// Of the entries since the mark before.
+    /// The size of the entries since the previous mark.
     bytes: u64,
 }
 
@@ -59,25 +59,25 @@ struct LogHistory {
 }
 
 impl LogHistory {
-    /// Up to where closed segments reach.
+    /// The last position that is in a closed segment.
     fn marked(&self) -> Seq {
         self.marks.last().map_or(self.begin.0, |it| it.end.0)
     }
 }
 
-/// That of each log of a shard, as it is stored.
+/// The stored record with the history of each log of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct ShardHistory(BTreeMap<Origin, LogHistory>);
 
 /// The segments of one keyspace.
 #[derive(Debug, Default)]
 struct Segments {
-    /// When each was closed, and its bytes; oldest first.
+    /// The closing time and size in bytes of each closed segment, oldest first.
     closed: VecDeque<(Hlc, u64)>,
-    /// The bytes that each log has in the one that grows.
+    /// The bytes that each log has in the open segment.
     open: BTreeMap<(ShardId, Origin), u64>,
     open_bytes: u64,
-    /// When the newest segment that was discarded since startup had been closed.
+    /// The closing time of the newest segment that has been discarded since startup.
     cut: Hlc,
 }
 
@@ -110,18 +110,18 @@ impl Segments {
         self.open_bytes + self.closed.iter().map(|it| it.1).sum::<u64>()
     }
 
-    /// Whether the oldest was closed by then.
+    /// Whether the oldest segment was closed at or before `moment`.
     fn has_older(&self, moment: Hlc) -> bool {
         self.closed.front().is_some_and(|it| it.0 <= moment)
     }
 }
 
-/// The history of all logs; empty where none is kept.
+/// The change history of all logs. It is empty if the node keeps no history.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     shards: BTreeMap<ShardId, ShardHistory>,
     keyspaces: BTreeMap<KeyspaceId, Segments>,
-    /// Shards whose history is not stored as it is here.
+    /// Shards whose history has changed since it was last stored.
     unstored: BTreeSet<ShardId>,
     horizons: horizon::Horizons,
     beginnings: reach::Beginnings,
@@ -130,7 +130,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// The history of a log, to be changed.
+    /// Returns the history of a log for modification, and marks it to be stored.
     fn change(&mut self, shard: ShardId, origin: Origin) -> &mut LogHistory {
         self.unstored.insert(shard);
         let logs = &mut self.shards.entry(shard).or_default().0;
@@ -150,7 +150,7 @@ impl History {
         }
     }
 
-    /// The keyspace that has most, as long as all together have more than this.
+    /// The keyspace with the largest history, if the total size exceeds `most`.
     fn largest_above(&self, most: u64) -> Option<KeyspaceId> {
         let sizes = || self.keyspaces.iter().map(|(id, it)| (it.bytes(), *id));
         let is_above = sizes().map(|it| it.0).sum::<u64>() > most;
@@ -163,7 +163,7 @@ impl Replica {
         !self.retention.history.is_zero()
     }
 
-    /// Takes up the history of earlier starts. That of a log which was truncated without one begins at its end.
+    /// Loads the history at startup. If a log was truncated while no history was kept, its history begins at its applied position.
     pub(crate) fn restore_history(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         if !self.keeps_history() {
             return Ok(());
@@ -201,7 +201,7 @@ impl Replica {
         Ok(())
     }
 
-    /// A start began: the store is told once more what it need not keep.
+    /// Repeats at startup which entries the store may delete.
     pub(crate) fn tell_dispensable(&mut self, turn: &mut Turn<'_>) {
         self.logs.history.store(turn);
         for (shard, held) in &self.shards {
@@ -211,7 +211,7 @@ impl Replica {
         }
     }
 
-    /// Tells the store how far neither replicas nor readers need a log, if that is beyond what it was `told`.
+    /// Allows the store to delete the entries that neither replicas nor change streams need, if they reach beyond `told`.
     fn let_go(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
@@ -236,7 +236,7 @@ impl Replica {
         }
     }
 
-    /// A log was truncated by so many bytes, behind the place where it was `before`: they are history now.
+    /// Adds newly truncated entries to the history. They follow the position `before`, and have a size of `bytes`.
     pub(super) fn add_to_history(
         &mut self,
         turn: &mut Turn<'_>,
@@ -257,7 +257,7 @@ impl Replica {
         self.let_go(turn, shard, origin, before);
     }
 
-    /// What a log did up to a place came as rows, without its entries.
+    /// Starts a log's history at `begin`, because a shard transfer delivered the earlier writes as rows instead of entries.
     pub(crate) fn begin_history(
         &mut self,
         turn: &mut Turn<'_>,
@@ -276,7 +276,7 @@ impl Replica {
         }
     }
 
-    /// A shard is not held any more.
+    /// Removes the history of a shard that this node no longer stores.
     pub(crate) fn forget_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let history = &mut self.logs.history;
         history.horizons.forget(shard);
@@ -298,7 +298,7 @@ impl Replica {
         }
     }
 
-    /// Closes the segments that are due, and lets those go that are too old or too many.
+    /// Closes the segments that are due, and discards those that exceed the age or size limit.
     pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
         self.update_horizons(turn);
         let (age, most) = (self.retention.history, self.retention.history_bytes);
@@ -361,7 +361,7 @@ impl Replica {
         }
     }
 
-    /// Lets the oldest segment of a keyspace go, if it was closed by a moment; whether it was.
+    /// Discards the oldest segment of a keyspace if it was closed at or before `by`. Returns whether it did.
     fn drop_segment(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, by: Hlc) -> bool {
         let history = &mut self.logs.history;
         let segments = history.keyspaces.get_mut(&keyspace);
@@ -398,7 +398,7 @@ impl Replica {
     }
 }
 
-/// Behind which place the history of a log begins, as a store shows it.
+/// Reads from the store the position after which a log's history begins.
 pub(crate) fn history_begin(
     reader: &dyn Reader,
     shard: ShardId,

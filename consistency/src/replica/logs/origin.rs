@@ -21,9 +21,9 @@ use crate::replica::step::Turn;
 pub(super) struct Origins {
     /// Oldest first.
     pub(super) all: Vec<Origin>,
-    /// Whether the last of them was taken in this start.
+    /// Whether the last origin was created since startup.
     pub(super) is_fresh: bool,
-    /// So many of the first ones ended with a loss.
+    /// The number of leading origins whose logs ended with a data loss.
     lost: usize,
 }
 
@@ -47,7 +47,7 @@ impl Encode for Origins {
 }
 
 impl Replica {
-    /// The origin new entries go to; a fresh one while it is not sure where the old one ends.
+    /// The origin for new entries. Creates a new origin if this node is not sure where the current origin's logs end.
     pub(crate) fn open_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
         let voting = self.votes();
         let sure =
@@ -59,9 +59,9 @@ impl Replica {
         self.renew_origin(turn)
     }
 
-    /// Takes an origin for new entries that no log has yet.
+    /// Creates an origin that no log has used yet.
     pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        // A store without origins may have had one: it may be older than its first entry.
+        // A store without origins may be a copy from before the first entry, so only a confirmed store uses the node's incarnation.
         let first = self.logs.origins.all.is_empty() && self.votes();
         let incarnation = match first {
             true => self.me.incarnation,
@@ -80,7 +80,6 @@ impl Replica {
         origin
     }
 
-    /// Writes down the own origins.
     fn store_origins(&self, turn: &mut Turn<'_>) {
         debug_assert!(
             self.logs.origins.lost <= self.logs.origins.all.len(),
@@ -89,7 +88,8 @@ impl Replica {
         turn.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
     }
 
-    /// The own logs that a lost store does not name any more are those that others hold, or were `told` of. All end now.
+    /// Rebuilds the list of this node's origins after a data loss, from the copied logs and the origins that peers reported
+    /// in `told`. All these logs end now.
     pub(crate) fn find_own_logs(&mut self, turn: &mut Turn<'_>, mut told: BTreeSet<Origin>) {
         let logs = self.shards.values().flat_map(|it| it.logs_of(self.me.node));
         told.extend(logs.map(|it| it.0));
@@ -97,13 +97,13 @@ impl Replica {
         self.logs.origins.all = told.into_iter().filter(|it| !known.contains(it)).collect();
         self.logs.origins.all.extend(known);
         if self.may_configure() {
-            // Format 1 can not read it, and has the ends in a roster.
+            // Format 1 cannot decode this count, and records the ends of the logs in a roster instead.
             self.logs.origins.lost = self.logs.origins.all.len();
         }
         self.store_origins(turn);
     }
 
-    /// Whether an own log ended with a loss.
+    /// Whether one of this node's logs ended with a data loss.
     pub(crate) fn has_ended_with_loss(&self, origin: Origin) -> bool {
         let Origins { all, lost, .. } = &self.logs.origins;
         all.iter().take(*lost).any(|it| *it == origin)

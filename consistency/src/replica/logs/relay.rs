@@ -19,8 +19,7 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Sends `message` to nodes of one other region, over one of them if that one answers. A push goes to each with
-    /// a place of its own.
+    /// Sends `message` to nodes in one other region, through a relay if one is reachable. Each receiver of a push gets its own [`Place`].
     pub(crate) fn send_to_region(
         &mut self,
         turn: &mut Turn<'_>,
@@ -39,7 +38,7 @@ impl Replica {
         });
     }
 
-    /// The same, directly.
+    /// Sends `message` directly to each receiver.
     pub(crate) fn send_to_each(
         &mut self,
         turn: &mut Turn<'_>,
@@ -51,8 +50,8 @@ impl Replica {
         }
     }
 
-    /// Which of several receivers gets a message for all. The same one of each region as long as it answers, so that
-    /// what follows each other stays in order; for the nodes of a region different ones, so that all have their share.
+    /// Selects the relay, and returns its index. A sender keeps the same relay while that relay responds, so that messages
+    /// stay in order. Different senders start with different relays, which spreads the load.
     fn relay_among(&self, turn: &Turn<'_>, receivers: &[Receiver]) -> Option<usize> {
         let [first, _, ..] = receivers else {
             return None;
@@ -72,13 +71,13 @@ impl Replica {
         inclined.find_map(|node| receivers.iter().position(|it| it.node == *node))
     }
 
-    /// A value that went over relays was not accepted in time: perhaps one is cut off from its neighbours.
+    /// Avoids relays for a while after a relayed value was not accepted in time. A relay may be cut off from its neighbours.
     pub(crate) fn shun_relays(&mut self, turn: &Turn<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
         self.logs.relays_shunned_until = turn.now.monotonic + shunned;
     }
 
-    /// Hands on a message that is for others of this region, too.
+    /// Forwards a message to its other receivers in this region.
     pub(crate) fn hand_on(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
         for receiver in &envelope.also {
             if receiver.node == self.me.node || !self.is_near(receiver.node) {
@@ -93,19 +92,19 @@ impl Replica {
         }
     }
 
-    /// Whether a node of this region may have handed this on: it is of another region, and for this node alone.
+    /// Whether a relayed message is valid. It must be of a kind that can be relayed, come from another region and list no
+    /// further receivers.
     pub(crate) fn is_relayed_rightly(&self, envelope: &Envelope) -> bool {
         let whole = envelope.also.is_empty() && may_be_relayed(&envelope.message);
         whole && !self.is_near(envelope.from)
     }
 }
 
-/// Whether one node may get it for another.
 fn may_be_relayed(message: &Message) -> bool {
     matches!(message, Message::Append(_) | Message::Accept { .. })
 }
 
-/// The message as one receiver gets it.
+/// Copies a message for one receiver, with that receiver's position in the sequence of pushes.
 fn placed(message: &Message, place: Option<Place>) -> Message {
     match message {
         Message::Append(append) => Message::Append(Append {

@@ -21,7 +21,7 @@ use crate::replica::own_entries::OwnEntry;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Asks other regions for an entry that somebody waits for only now: when it was shipped, they were to be silent.
+    /// Ships a committed entry again when a retry starts to wait for other regions. The first push did not request acknowledgements.
     pub(crate) fn ship_again(&mut self, turn: &mut Turn<'_>, shard: ShardId, dot: Dot) {
         let Dot { origin, seq } = dot;
         let awaited = self.shards.get(&shard).is_some_and(|held| {
@@ -42,8 +42,8 @@ impl Replica {
         }
     }
 
-    /// Pushes committed own entries to other regions, and the news of it to the own region. What does not
-    /// fit into one push is left to the receivers: they see the gap, and pull.
+    /// Pushes this node's committed entries to other regions, and notifies its neighbours of the commit. Entries that do not
+    /// fit into one push are omitted. The receivers notice the gap and pull them.
     pub(crate) fn ship(
         &mut self,
         turn: &mut Turn<'_>,
@@ -90,7 +90,7 @@ impl Replica {
             let receivers: Vec<Receiver> = receivers.collect();
             match silent {
                 true => self.send_to_region(turn, receivers, &append),
-                // Somebody waits for all of them.
+                // A client is waiting for acknowledgements, so do not depend on a relay.
                 false => self.send_to_each(turn, receivers, &append),
             }
         }
@@ -112,11 +112,11 @@ impl Replica {
         }
     }
 
-    /// Counts a push to a node of another region, and that something is left out unless it is `whole`; `None` while there
-    /// is no way to the node.
+    /// Numbers the next push to a node. Unless the push is `whole`, skips a number to mark the omitted entries. Returns
+    /// `None` if the node is not connected.
     fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
         let peer = self.peers.get_mut(&node)?;
-        // A node of this region gets entries of other shards as a neighbour, and those have no places.
+        // Pushes within a region are not numbered, because the peer receives the entries of other shards as a neighbour.
         let place = (peer.region != self.me.region).then(|| peer.next_place(complete));
         if !whole {
             peer.skip_push();
@@ -124,7 +124,7 @@ impl Replica {
         peer.up.then_some(Receiver { node, place })
     }
 
-    /// Every own entry with a clock up to this, in whatever shard, is committed when this one is.
+    /// The timestamp up to which all of this node's entries, in all shards, are committed.
     fn complete_up_to(&self, shard: ShardId, origin: Origin) -> Hlc {
         let held = self.shards.get(&shard);
         let log = held.and_then(|held| held.logs.get(&origin));

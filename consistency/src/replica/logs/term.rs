@@ -24,12 +24,12 @@ use crate::replica::{Replica, Standing};
 use crate::roster::Decree;
 use crate::version::{Ballot, Origin, Seq};
 
-/// Set in the number of a term that is pushed, and in none of a roster.
+/// Marks the term number in a push as the term of a seal. The term numbers of rosters never have this bit.
 const SEALED: u64 = 1 << 63;
 
-/// What is known.
+/// Queries.
 impl Replica {
-    /// Takes up what an earlier start has promised and accepted.
+    /// Loads the promised and accepted ballots at startup.
     pub(crate) fn restore_seals(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         read_named::<Seals>(reader, layout::SEALS, |key, seals| {
             if let Some(held) = layout::seals_of(key).and_then(|it| self.shards.get_mut(&it)) {
@@ -38,12 +38,12 @@ impl Replica {
         })
     }
 
-    /// Who commits the entries of this region; `None` where this node does that alone.
+    /// The replicas that commit this region's entries, or `None` if this node commits them alone.
     pub(crate) fn committers(&self, shard: ShardId) -> Option<&Committers> {
         self.shards.get(&shard)?.placement.committers(self.me.node)
     }
 
-    /// The others of them.
+    /// The other replicas that commit this region's entries.
     pub(crate) fn neighbours(&self, shard: ShardId) -> Vec<NodeId> {
         let all = self
             .committers(shard)
@@ -52,7 +52,7 @@ impl Replica {
         all.filter(|node| *node != self.me.node).collect()
     }
 
-    /// Whether this node is among those that commit a writer's entries.
+    /// Whether this node takes part in committing a writer's entries.
     pub(crate) fn commits_for(&self, shard: ShardId, writer: NodeId) -> bool {
         self.is_near(writer)
             && self
@@ -65,12 +65,12 @@ impl Replica {
         held.map(|it| it.seals.of(writer)).unwrap_or_default()
     }
 
-    /// How far a log is held.
+    /// The last position of a log that this node has stored.
     pub(crate) fn held_to(&self, shard: ShardId, origin: Origin) -> Seq {
         self.shards.get(&shard).map_or(0, |it| it.logged(origin))
     }
 
-    /// Whether own entries may be committed now: not between two terms.
+    /// Whether this node may commit its entries now. It may not between two terms.
     pub(crate) fn may_commit(&self, shard: ShardId) -> bool {
         self.seal_of(shard, self.me.node).is_open()
             || self.committers(shard).is_none()
@@ -78,7 +78,7 @@ impl Replica {
             || self.rules.broken(Mutant::CommitsBetweenTerms)
     }
 
-    /// The number with which own entries are pushed; `None` between two terms.
+    /// The term number for this node's pushes, or `None` between two terms.
     pub(super) fn open_term(&self, shard: ShardId) -> Option<u64> {
         if self.keeps_roster(shard) {
             return self.open_roster_term(shard);
@@ -87,12 +87,12 @@ impl Replica {
         self.may_commit(shard).then_some(SEALED | term.n)
     }
 
-    /// The number of the term that words about a log name; 0 for logs of other regions.
+    /// The term number for `Acknowledge` and `Committed` messages about a log. It is 0 for the logs of other regions.
     pub(super) fn named_term(&self, shard: ShardId, origin: Origin) -> u64 {
         self.seal_of(shard, origin.node).term.n
     }
 
-    /// Whether this node remembers what it has promised in its region, as far as a majority of that knows.
+    /// Whether a majority of the region has confirmed that this node has not lost its promises.
     pub(crate) fn remembers_promises(&self, shard: ShardId) -> bool {
         let is_sure = |committers: &Committers| match self.membership.standing() {
             Standing::Voting => true,
@@ -104,7 +104,7 @@ impl Replica {
         self.committers(shard).is_none_or(is_sure)
     }
 
-    /// Whether this node tells a writer of its region how far it holds a log.
+    /// Whether this node may acknowledge the entries of a writer in its region.
     pub(super) fn may_acknowledge(&self, shard: ShardId, origin: Origin) -> bool {
         let takes = match self.keeps_roster(shard) {
             true => !self.is_fenced(shard, origin),
@@ -115,22 +115,22 @@ impl Replica {
         takes && self.remembers_promises(shard)
     }
 
-    /// Whether the uncommitted entries of an own log may be void: a store that went back does not know the terms that came after it.
-    /// Then others that have applied those places may have applied other entries.
+    /// Whether the uncommitted entries of a local log may be void. A store that was rolled back does not know of later
+    /// terms, in which other replicas may have applied different entries at the same positions.
     pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
         let is_sure = self.votes() || self.logs.fresh_origin() == Some(&origin);
         !is_sure && self.committers(shard).is_some() && !self.rules.broken(Mutant::OwnVoidCommitted)
     }
 
-    /// Whether this node logs nothing in a shard: it has lost data, and its region does not know yet where its logs end.
+    /// Whether this node must not append to a shard, because it has lost data and its region has not yet decided where its logs end.
     pub(crate) fn logs_nothing(&self, shard: ShardId) -> bool {
         self.is_lost() && self.committers(shard).is_some()
     }
 }
 
-/// What changes it.
+/// Updates and message handlers.
 impl Replica {
-    /// Keeps this of a writer's logs, durably.
+    /// Sets and stores the seal state for a writer's logs.
     pub(crate) fn keep_seal(
         &mut self,
         turn: &mut Turn<'_>,
@@ -151,7 +151,7 @@ impl Replica {
         }
         self.membership.look_again_at(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
-            // No push may carry the last heartbeat's word for the writer beyond this moment.
+            // The last heartbeat vouched for the writer only up to now. A later push must not extend that statement.
             self.note_assigned(shard);
             if seal.chosen_in.is_none() {
                 self.peers.values_mut().for_each(|it| it.skip_push());
@@ -159,7 +159,8 @@ impl Replica {
         }
     }
 
-    /// The seal with a ballot promised; `None` where a higher one is. Who promises one of the writer itself vouches for it no more.
+    /// Returns the seal state after promising `ballot`, or `None` if a higher ballot is promised. A node that promises one
+    /// of the writer's own ballots stops vouching for that writer.
     pub(crate) fn promising(&self, shard: ShardId, writer: NodeId, ballot: Ballot) -> Option<Seal> {
         let seal = self.seal_of(shard, writer);
         let ends_word = ballot == term_of(writer, ballot.n)
@@ -172,7 +173,8 @@ impl Replica {
         })
     }
 
-    /// The same seal where a ballot is known to be chosen. What is held under a lower one may be void, and goes: a majority has the rest.
+    /// Returns the seal state after learning that a ballot was chosen. Removes the unapplied entries from lower ballots,
+    /// which may be void. A majority has the valid ones.
     pub(crate) fn knowing(
         &mut self,
         turn: &mut Turn<'_>,
@@ -193,7 +195,7 @@ impl Replica {
         seal
     }
 
-    /// Whether a neighbour's entries of the term with this number may be logged; if that is over it is told.
+    /// Whether a neighbour's entries in the term with this number may be logged. Notifies the neighbour if its term has ended.
     pub(super) fn takes_append(
         &mut self,
         turn: &mut Turn<'_>,
@@ -218,7 +220,7 @@ impl Replica {
         true
     }
 
-    /// The same by the roster.
+    /// Decides by the roster whether a neighbour's entries may be logged, in stored format 1.
     fn takes_by_roster(
         &mut self,
         turn: &mut Turn<'_>,
@@ -244,7 +246,7 @@ impl Replica {
         takes == Some(true)
     }
 
-    /// Tells a node which ballots are promised of a writer's logs in these shards.
+    /// Rejects a ballot for a writer's logs, and reports the ballots that are promised in these shards.
     pub(crate) fn refuse_seal(
         &mut self,
         turn: &mut Turn<'_>,
@@ -267,7 +269,7 @@ impl Replica {
         );
     }
 
-    /// Says something about a seal, unless it is of no shard.
+    /// Sends a seal message, unless it covers no shard.
     pub(crate) fn say_seal(
         &mut self,
         turn: &mut Turn<'_>,
@@ -291,7 +293,7 @@ impl Replica {
         }
     }
 
-    /// A peer says how far a log is committed, or how far it holds it.
+    /// Handles a `Committed` or `Acknowledge` message. Ignores it if it comes from this region and names a different term.
     pub(crate) fn on_word_of_log(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
         let means_the_same = |shard, origin, theirs, mutant| {
             self.named_term(shard, origin) == theirs
@@ -319,7 +321,7 @@ impl Replica {
         }
     }
 
-    /// Peers answered what they saw of this node: who waits for its word gets it.
+    /// Sends the acknowledgements that were withheld until peers confirmed this node's store.
     pub(crate) fn acknowledge_region(&mut self, turn: &mut Turn<'_>) {
         let mut logs = Vec::new();
         for (shard, held) in &self.shards {
@@ -333,7 +335,7 @@ impl Replica {
         }
     }
 
-    /// Takes out what lies behind the ends of a writer's logs and is not applied.
+    /// Removes a writer's unapplied entries beyond the log ends in `tail`.
     pub(crate) fn cut_logs(&mut self, turn: &mut Turn<'_>, writer: NodeId, tail: &Tail) {
         let logs = self
             .shards
@@ -345,7 +347,7 @@ impl Replica {
         }
     }
 
-    /// The same of one log.
+    /// Removes the unapplied entries of one log beyond `end`.
     pub(crate) fn cut_log(
         &mut self,
         turn: &mut Turn<'_>,

@@ -27,27 +27,27 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::shard::{LogState, Shard};
 use crate::replica::step::Turn;
 
-/// What logs keep, beside entries that are not applied here.
+/// Limits on the data that a replica retains. Entries that are not applied yet are always kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// Kept for programs of version 0.1.0 that name it. No node goes by it: what all replicas hold is dropped at once.
+    /// Unused, and kept for compatibility with version 0.1.0. Entries that all replicas have are dropped immediately.
     pub held: Seq,
-    /// So many entries of each log for replicas that lack them.
+    /// The maximum number of entries in each log that are kept for lagging replicas.
     pub lacking: Seq,
-    /// About so many bytes of all logs together. When what no other replica has of the own logs is as much alone, no more
-    /// eventual writes are taken.
+    /// The approximate maximum size of all logs together, in bytes. If the entries that only this node has reach this size,
+    /// the node rejects eventual writes.
     pub bytes: u64,
-    /// For so long for replicas that lack them.
+    /// How long entries are kept for lagging replicas.
     pub age: Duration,
-    /// A page of rows has about so many bytes, and up to twice as many to end with all rows of a partition key.
+    /// The approximate size of a page of rows in bytes. A page can grow to twice this size to keep a partition key's rows together.
     pub page_bytes: usize,
-    /// For so long at least a deletion is remembered.
+    /// The minimum time for which a tombstone is kept.
     pub deleted: Duration,
-    /// About so many own logs one heartbeat states.
+    /// The approximate maximum number of logs that one heartbeat lists.
     pub heartbeat_logs: usize,
-    /// For so long entries stay for who reads changes, when no replica needs them. Zero: changes can not be read.
+    /// How long truncated entries are kept for change streams. Zero disables change streams.
     pub history: Duration,
-    /// About so many bytes of those, in all logs together.
+    /// The approximate maximum size of the change history of all logs, in bytes.
     pub history_bytes: u64,
 }
 
@@ -67,27 +67,27 @@ impl Default for Retention {
     }
 }
 
-/// How large the logs are: weighed once in a while, when all of them have been looked at.
+/// The size of the logs compared with the limit. It is measured after each pass over all shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogUsage {
-    /// All together are larger than they may be.
+    /// Whether all logs together exceed the size limit.
     too_large: bool,
-    /// The own ones are, as far as nobody else has them.
+    /// Whether the entries that only this node has reach the size limit.
     pub(crate) backlog_full: bool,
-    /// The last shard whose logs were looked at, to drop what they need not hold.
+    /// The last shard that the current truncation pass has visited.
     looked_at: Option<ShardId>,
 }
 
-/// Up to where other replicas hold a log, as far as they said so.
+/// The positions up to which other replicas have acknowledged a log.
 struct ReplicatedPositions {
-    /// All of them.
+    /// The position that all other replicas have reached.
     everywhere: Seq,
-    /// At least one of them.
+    /// The position that at least one other replica has reached.
     somewhere: Seq,
 }
 
 impl Replica {
-    /// Looks at some of the shards whose logs hold entries, each in its turn, and drops what they need not hold any more.
+    /// Truncates the logs of the next few shards that have entries.
     pub(crate) fn drop_some(&mut self, turn: &mut Turn<'_>) {
         self.count_moved(turn);
         if self.logs.weight.looked_at.is_none() {
@@ -114,7 +114,7 @@ impl Replica {
         self.count_moved(turn);
     }
 
-    /// Weighs what all logs hold.
+    /// Measures the size of all logs, and starts a new pass.
     fn weigh_logs(&self) -> LogUsage {
         let (mut all, mut alone) = (0, 0);
         let held = self.tally.held_in(..).filter_map(|it| self.shards.get(&it));
@@ -134,7 +134,7 @@ impl Replica {
         }
     }
 
-    /// Up to where each log of a shard may be dropped, where that is worth it.
+    /// The position up to which each log of a shard can be truncated. Omits the logs that have nothing to drop.
     fn dispensable(&self, turn: &Turn<'_>, shard: ShardId) -> Vec<(Origin, Seq)> {
         let Some(held) = self.shards.get(&shard) else {
             return Vec::new();
@@ -158,18 +158,18 @@ impl Replica {
         held.logs.iter().filter_map(upto).collect()
     }
 
-    /// Up to where a log's entries are so old that they are kept for nobody.
+    /// The position up to which a log's entries exceed the age limit.
     fn too_old(&self, turn: &Turn<'_>, shard: ShardId, origin: Origin, log: &LogState) -> Seq {
         let young = turn.now.oldest_kept(self.retention.age);
         let is_old = |seq: Seq| {
             let entry = turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq));
-            // One that is not there any more, or can not be read, is of no use to others either.
+            // A missing or unreadable entry counts as old, because it cannot be sent to other replicas.
             !entry.is_ok_and(|entry| entry.is_some_and(|entry| entry.hlc >= young))
         };
         if log.hlc < young {
             return log.applied;
         }
-        // Clocks rise along a log: old ones up to `old`, young ones from `next`.
+        // Binary search: timestamps increase along a log. Entries up to `old` are too old, and entries from `next` are not.
         let (mut old, mut next) = (log.dropped, log.applied);
         if next <= old || !is_old(old + 1) {
             return old;
@@ -185,19 +185,19 @@ impl Replica {
     }
 
     fn elsewhere(&self, held: &Shard, origin: Origin) -> ReplicatedPositions {
-        // What one held before it lost its disk was forgotten when that was heard.
+        // The acknowledgements of a replica that lost its disk were discarded when this node learned of the loss.
         let holds = |node| held.acknowledged.get(&(origin, node)).copied().unwrap_or(0);
-        // Who has to begin anew gets rows in any case.
+        // An evicted or force-removed node needs no entries. If it returns, it copies the rows.
         let lacks = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
         let others = || held.holders().nodes().filter(lacks);
-        // Alone nobody lacks anything.
+        // Without other replicas, every entry counts as replicated.
         ReplicatedPositions {
             everywhere: others().map(holds).min().unwrap_or(Seq::MAX),
             somewhere: others().map(holds).max().unwrap_or(Seq::MAX),
         }
     }
 
-    /// A log is not held up to here any more, as far as replicas are concerned.
+    /// Truncates a log up to `upto`. The entries can remain in the change history.
     pub(crate) fn drop_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -219,7 +219,7 @@ impl Replica {
         }
     }
 
-    /// A peer has applied exactly what is applied here.
+    /// Records that a peer has applied exactly the same entries as this node.
     pub(crate) fn learn_agreed(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         let Some(peer) = self.peers.get_mut(&with) else {
             return;
@@ -231,7 +231,7 @@ impl Replica {
         }
     }
 
-    /// A peer says how far it holds the logs of a shard.
+    /// Records how far a peer has stored one log of a shard.
     pub(crate) fn learn_held(
         &mut self,
         turn: &mut Turn<'_>,
@@ -251,7 +251,7 @@ impl Replica {
             return;
         }
         match origin.node == self.me.node {
-            // Somebody may wait for that.
+            // A reply may be waiting for this acknowledgement.
             true => self.on_acknowledge(turn, from, shard, origin, seq),
             false => *known = seq,
         }

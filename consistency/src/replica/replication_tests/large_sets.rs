@@ -1,4 +1,4 @@
-//! A change of a set costs what the change is, not what the set is: in the log, in the store and on the way to other regions.
+//! The cost of changing a set does not depend on the size of the set, whether in the log, in the store or in replication.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn element(number: usize) -> Row {
     Row::new(KeyspaceId(0), 1, b"set", b"", Some(element.as_bytes())).unwrap()
 }
 
-/// Bytes by what they are for, of one request.
+/// The bytes that one request writes to each family, and sends to peers.
 fn cost(bench: &mut Fixture, command: Command) -> BTreeMap<&'static str, usize> {
     bench.written.clear();
     bench.sent.clear();
@@ -53,7 +53,7 @@ fn a_change_of_a_large_set_costs_as_much_as_one_of_a_small_one() {
             "{small:?}"
         );
         for (part, bytes) in small {
-            // Places in a log grow by a byte when they need it.
+            // Larger log positions need more bytes to encode.
             assert!(large[part] <= bytes + 8, "{part}: {small:?}, {large:?}");
         }
     }

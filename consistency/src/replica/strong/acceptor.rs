@@ -31,7 +31,7 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// A message of the strong register: a question to this acceptor, or an answer to this coordinator.
+    /// Handles a message of the strong register: a request to this acceptor, or a response to this coordinator.
     pub(crate) fn on_vote_message(&mut self, turn: &mut Turn<'_>, from: NodeId, message: Message) {
         match message {
             Message::Prepare { vote, ballot } => {
@@ -101,7 +101,7 @@ impl Replica {
         }
         let read = self.strong.reads.get(&vote.round).map(|read| read.row());
         if self.strong.proposals.get(&vote.round).or(read) != Some(&vote.row) {
-            // That conversation is over, or never was about this row.
+            // The round has ended, or belongs to another row.
             return;
         }
         match message {
@@ -118,7 +118,7 @@ impl Replica {
                     None => self.on_help_accepted(turn, from, vote.round, ballot),
                 }
             }
-            // A repeated question is refused with its own ballot: it was answered before.
+            // A duplicate request is rejected with its own ballot. The original request was already answered.
             Message::Nack {
                 ballot, promised, ..
             } if ballot == promised => {}
@@ -128,7 +128,7 @@ impl Replica {
         }
     }
 
-    /// A voter, or an owner that was handed a group, refused: this ballot is in the way.
+    /// Handles a rejection from an acceptor or from the row's owner. `promised` is the competing ballot.
     fn on_nack(&mut self, turn: &mut Turn<'_>, vote: &Vote, promised: Ballot) {
         if self.on_handed_back(turn, vote, promised) {
             return;
@@ -143,7 +143,7 @@ impl Replica {
         self.shards.get(&shard).map(|held| held.epoch)
     }
 
-    /// Whether this node votes on a question of this epoch; an older one is told the newer.
+    /// Whether this node may vote on a request. Adopts a newer epoch, and answers a request from an older epoch with the current one.
     fn may_vote(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: &Vote) -> bool {
         let shard = vote.row.shard();
         let held = self
@@ -165,7 +165,7 @@ impl Replica {
         true
     }
 
-    /// Adopts a newer epoch: durable before any vote in it; what runs starts over under new ballots.
+    /// Adopts a newer epoch, which becomes durable before any vote in it. Operations in progress restart with new ballots.
     pub(crate) fn adopt_epoch(&mut self, turn: &mut Turn<'_>, shard: ShardId, epoch: ShardEpoch) {
         let Some(held) = self
             .shards
@@ -181,10 +181,10 @@ impl Replica {
         self.restart_reads(turn, shard);
     }
 
-    /// Replicas have other roles: all that runs starts over, and no ballot or owner is counted on.
+    /// Restarts all strong operations after the roles of replicas have changed. Discards all reserved ballots and owners.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
-        // A region that has dropped a group of the stage before is not silent: it may be the nearest again.
+        // A region may have dropped a batch only because it came from the previous stage, so it can be tried again.
         let coordinators = self.strong.coordinators.values_mut();
         for group in coordinators.filter_map(|it| it.group.as_mut()) {
             group.delegates.clear();
@@ -233,7 +233,7 @@ impl Replica {
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted = self.load_accepted(turn, row)?;
-        // An acceptor takes the very ballot that it promised: the watermark of absent slots itself must not come.
+        // An acceptor accepts a ballot equal to its promise. To reject the watermark itself, an absent slot promises the following ballot.
         let absent = promised.is_none() && accepted.is_none();
         let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
         let watermark = watermark.filter(|it| *it > Ballot::ZERO);
@@ -253,7 +253,7 @@ impl Replica {
         })
     }
 
-    /// A row as the acceptor and the eventual view hold it.
+    /// Loads a row's slot and its record in the eventual view.
     pub(crate) fn load_row(
         &self,
         turn: &Turn<'_>,
@@ -262,7 +262,7 @@ impl Replica {
         Ok((self.load_slot(turn, row)?, self.record_to_tell(turn, row)?))
     }
 
-    /// What others are told of a row: nothing of a deletion that is about to be forgotten, or it would begin anew.
+    /// Reads a row to report to a client or a peer. Hides a retired tombstone, which would otherwise spread again just before its removal.
     pub(crate) fn record_to_tell(
         &self,
         turn: &Turn<'_>,
@@ -279,7 +279,7 @@ impl Replica {
     fn on_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: Vote, ballot: Ballot) {
         let (mut slot, record) = match self.load_row(turn, &vote.row) {
             Ok(loaded) => loaded,
-            // A promise that is silent about the view would pass for one that holds nothing.
+            // Do not promise without the row, because the proposer would conclude that it has no eventual writes.
             Err(damage) if from == self.me.node => {
                 self.refuse_damaged(turn, &vote.row, damage);
                 return;
@@ -307,7 +307,7 @@ impl Replica {
         self.send(turn, from, message);
     }
 
-    /// Promises the ballot that the proposer of the accepted value uses next; whether it is promised.
+    /// Promises the ballot that the proposer of the accepted value will use next. Returns whether the promise was made.
     pub(crate) fn promise_along(
         &mut self,
         turn: &mut Turn<'_>,
@@ -326,7 +326,6 @@ impl Replica {
         promised
     }
 
-    /// Writes down a promise.
     pub(crate) fn store_promise(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot) {
         if self.rules.broken(Mutant::PromiseNotDurable) {
             self.strong.unwritten.insert(row.clone(), ballot);
@@ -370,7 +369,7 @@ impl Replica {
             }
             Err(nack) => {
                 if slot.accepted == ballot {
-                    // Two values under one ballot: whoever says so is damaged or forges.
+                    // Two different values under one ballot mean that the sender is damaged or malicious.
                     turn.note(Note::DamageMet);
                 }
                 Message::Nack {
@@ -383,7 +382,7 @@ impl Replica {
         self.send(turn, from, message);
     }
 
-    /// Writes down an accepted value.
+    /// Stores an accepted value, and marks its row as unsettled.
     pub(crate) fn store_accepted(
         &mut self,
         turn: &mut Turn<'_>,
@@ -402,7 +401,7 @@ impl Replica {
         }
     }
 
-    /// Shows a value in the eventual view without a log entry. Only mutants get here.
+    /// Merges a value into the eventual view without a log entry. Only mutants call it.
     fn join_chosen(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot, value: &StrongValue) {
         let Some(state) = value.state.clone() else {
             return;
@@ -440,7 +439,7 @@ impl Replica {
     }
 }
 
-/// What an acceptor that promises tells of what it holds.
+/// Builds an acceptor's promise, which reports its accepted value and the row's eventual state.
 pub(crate) fn promise_of(slot: Slot, record: Option<Record>) -> Promise {
     Promise {
         accepted: slot.accepted,
@@ -449,8 +448,8 @@ pub(crate) fn promise_of(slot: Slot, record: Option<Record>) -> Promise {
     }
 }
 
-/// The eventual state of a row, unless a value known chosen contains it: whatever was only accepted may
-/// never be chosen, and what it contains would go unreported.
+/// The eventual state of a row, unless a value that is known to be chosen contains it. A value that is merely accepted is
+/// not enough, because it may never be chosen, and the state would then go unreported.
 pub(crate) fn unreported(record: Option<Record>, slot: &Slot) -> Option<Eventual> {
     let contained = |record: &Record| {
         let value = slot.value.as_ref();

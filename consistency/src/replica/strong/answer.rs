@@ -28,7 +28,7 @@ use crate::replica::step::Turn;
 use crate::replica::strong::group::{Group, GroupProposal};
 
 impl Replica {
-    /// What each operation of a chosen group is told.
+    /// Builds the result of each operation in a chosen batch.
     pub(crate) fn results(
         &mut self,
         turn: &Turn<'_>,
@@ -60,7 +60,7 @@ impl Replica {
         results
     }
 
-    /// The receipt of a strong operation that these voters decided.
+    /// Builds the receipt of a strong operation that these votes decided.
     pub(crate) fn strong_receipt(
         &self,
         row: &Row,
@@ -82,8 +82,7 @@ impl Replica {
         }
     }
 
-    /// Logs a chosen value in the own log and answers once the entry is durable; every answer's
-    /// context names the entry.
+    /// Appends a chosen value to the local log, and replies once the entry is durable. The session token of every reply covers the entry.
     pub(crate) fn answer_with_entry(
         &mut self,
         turn: &mut Turn<'_>,
@@ -100,7 +99,7 @@ impl Replica {
             true => self.rules.broken(Mutant::ReadWithoutEntry),
             false => self.rules.broken(Mutant::ReplyBeforeEntry),
         };
-        // In stage moved those that served before finish what they have begun.
+        // In the stage `moved`, the previous replicas finish the operations that they have started.
         let writes = |it: &Shard| {
             it.placement.servers().contains(self.me.node)
                 || it.placement.stage() == Some(Stage::Moved)
@@ -109,8 +108,8 @@ impl Replica {
             && (self.shards.get(&row.shard()).is_none_or(writes)
                 || self.rules.broken(Mutant::LogsBeforeServing));
         let Some(state) = value.state.clone().filter(|_| logs) else {
-            // A row that was never written has nothing to log. Who does not serve yet answers no client, and the voters see to its
-            // entry: should the move be taken back, no session would wait for one of its own.
+            // A row that was never written needs no entry. A replica that does not serve yet has no clients, and leaves the entry to the
+            // voters. If the rebalancing were rolled back, no session would wait for an entry in that replica's log.
             for (id, mut result) in results {
                 if skipped {
                     raise(&mut result, self.me.region, stamp_hlc(value.state.as_ref()));
@@ -151,7 +150,7 @@ impl Replica {
     }
 }
 
-/// The refusal of a condition that did not hold: a linearized read.
+/// The error for a condition that was not met. It counts as a linearizable read.
 pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
     Refusal {
         etag,

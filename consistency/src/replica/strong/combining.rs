@@ -37,20 +37,20 @@ use crate::replica::strong::delegation::bytes_of;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::{Replica, Timer};
 
-/// A group that another coordinator handed over.
+/// A batch that another coordinator has forwarded to this node.
 #[derive(Clone, Debug)]
 pub(crate) struct ForwardedGroup {
     pub(crate) from: NodeId,
-    /// Its conversation about it: the newest, should it have asked again.
+    /// The sender's round. If the sender has repeated its request, this is the newest round.
     vote: Vote,
     pub(crate) batch: Batch,
-    /// Round trips that the group it joined had made before.
+    /// The number of round trips that the local batch had already made when this batch joined it.
     pub(crate) joined: u8,
-    /// Then it is dropped: its coordinator proposes it itself, or has given it up.
+    /// The time at which the batch is dropped. By then, its coordinator has proposed or abandoned it.
     pub(crate) until: Duration,
 }
 
-/// Whose ballots won which row a moment ago.
+/// The owner of each recently contended row, and the time at which that hint expires.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owners {
     rows: BTreeMap<Row, (NodeId, Duration)>,
@@ -66,7 +66,7 @@ impl Owners {
         if self.rows.len() >= OWNERS_MAX {
             self.rows.retain(|_, (_, until)| now < *until);
         }
-        // Forgotten is only where to ask first.
+        // An owner is only a hint, so it can be omitted when the table is full.
         if self.rows.len() < OWNERS_MAX || self.rows.contains_key(row) {
             let until = now + Duration::from_millis(OWNER_KEPT_MS);
             self.rows.insert(row.clone(), (owner, until));
@@ -79,7 +79,7 @@ impl Owners {
 }
 
 impl Replica {
-    /// Whether the row's group, refused by this ballot, goes to the ballot's owner from now on.
+    /// Decides whether to yield a row to the proposer of the competing ballot `promised`. If so, records that node as the owner.
     pub(crate) fn yields(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) -> bool {
         let now = turn.now.monotonic;
         let owner = promised.origin.node;
@@ -96,14 +96,14 @@ impl Replica {
         let Some(group) = self.group_mut(row) else {
             return false;
         };
-        // It is alive: should it have been asked before, its answer was late.
+        // The owner is alive, so it may be asked again. Any earlier response was only late.
         group.combiners.retain(|asked| *asked != owner);
         self.strong.owners.keep(row, owner, now);
         true
     }
 
-    /// Whether groups may be handed to this node: it answers and votes, and is not much farther from its quorum than this
-    /// node is from its own.
+    /// Whether batches may be forwarded to `owner`. It must be reachable and voting, and not much farther from its quorum
+    /// than this node is.
     fn suits_as_owner(&self, now: Duration, owner: NodeId) -> bool {
         let Some(peer) = self.peers.get(&owner) else {
             return false;
@@ -114,7 +114,7 @@ impl Replica {
         peer.is_voting(now) && near && self.may_delegate()
     }
 
-    /// Whether an owner ranks before this node: nearer to its quorum, or as near and of a lower number. All nodes see
+    /// Whether an owner ranks before this node: it is nearer to its quorum, or equally near with a lower ID. All nodes see
     /// nearly the same order, so two owners never yield to each other for long.
     pub(crate) fn ranks_before(&self, now: Duration, owner: NodeId) -> bool {
         let near = |quorum: Duration| quorum.as_millis() / OWNER_RANK_MS;
@@ -125,8 +125,8 @@ impl Replica {
         theirs.is_some_and(|theirs| own.is_none_or(|own| theirs < own))
     }
 
-    /// Whether this node, refused by this ballot, tries again at once: others wait for its group, and the ballot's owner
-    /// gives way when it is refused in turn.
+    /// Whether this node retries without backoff after a rejection. It does if it holds forwarded batches and outranks the
+    /// competing proposer, which will yield when its own ballot is rejected.
     pub(crate) fn goes_first(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
         let combines = |group: &Group| !group.handed.is_empty();
         let attempts = self
@@ -139,7 +139,7 @@ impl Replica {
             && !self.ranks_before(now, promised.origin.node)
     }
 
-    /// Gives back what others handed over: the owner of this ballot had better propose it.
+    /// Returns all forwarded batches to their coordinators, which should send them to the proposer of `promised`.
     fn hand_back(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
@@ -159,7 +159,8 @@ impl Replica {
         }
     }
 
-    /// The owner gives a group back: it goes to whose ballot this is. Whether the conversation was with an owner.
+    /// Handles a batch that the owner has returned, and makes the proposer of `promised` the new owner. Returns `false` if
+    /// the round does not belong to a forwarded batch.
     pub(crate) fn on_handed_back(
         &mut self,
         turn: &mut Turn<'_>,
@@ -185,10 +186,10 @@ impl Replica {
         true
     }
 
-    /// Hands the row's group, which somebody waits for, to the row's owner, if it has one; whether it did.
+    /// Forwards the row's batch to the row's owner, if there is a suitable one. Returns whether it did.
     pub(crate) fn begin_combining(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let now = turn.now.monotonic;
-        // Whoever gave up meanwhile was told that nothing was applied.
+        // Remove the requests that have timed out, because their clients were told that nothing was applied.
         self.prune_group(row);
         let (Some(owner), Some(group)) = (self.strong.owners.of(row, now), self.group(row)) else {
             return false;
@@ -240,7 +241,7 @@ impl Replica {
         true
     }
 
-    /// How long an owner may take: there and back, the ballot under way and the next one.
+    /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
     fn owner_patience(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
         let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.ways(now, row.shard()).is_empty();
         let ballots = if delegated { 2 } else { 4 };
@@ -250,8 +251,8 @@ impl Replica {
         Replica::late_after(there + ballots * quorum)
     }
 
-    /// The time of a conversation with a row's owner is over. One that answers otherwise may not have had its turn yet: it
-    /// is asked again, since whoever goes on without it gets in its way. Whether it was.
+    /// Sends a batch to the owner again after a timeout, and returns whether it did. An owner that is still reachable may
+    /// just be busy, and proposing the batch here would compete with it.
     pub(crate) fn ask_owner_again(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let now = turn.now.monotonic;
         let away = self.strong.coordinators.get(row).map(|it| &it.away);
@@ -289,8 +290,8 @@ impl Replica {
         true
     }
 
-    /// A group with what this node has applied of the row, and its bytes. `None` when the record is damaged, or it is too
-    /// much to send.
+    /// Builds the batch to forward, including the row's local eventual state, and returns it with its size. Returns `None`
+    /// if the row is damaged or the batch is too large.
     fn what_to_hand_over(
         &self,
         turn: &Turn<'_>,
@@ -306,7 +307,7 @@ impl Replica {
         (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
     }
 
-    /// A peer hands its group over: it goes out with the next ballot.
+    /// Queues a batch that a peer has forwarded, to be proposed with the next ballot.
     pub(crate) fn on_combine(
         &mut self,
         turn: &mut Turn<'_>,
@@ -319,7 +320,7 @@ impl Replica {
             return;
         }
         if !self.quorum_reachable(turn.now.monotonic, vote.row.shard()) {
-            // The asker, who may reach one, proposes it when this node does not answer.
+            // The sender may be able to reach a quorum, and proposes the batch itself after a timeout.
             return;
         }
         let row = vote.row.clone();
@@ -334,7 +335,7 @@ impl Replica {
         let group = coordinator.group.as_mut();
         let known = group.and_then(|group| group.known(&handed));
         if let Some(known) = known {
-            // It asked again about a group that is under way.
+            // This is a repeated request for a batch that is already being proposed.
             (known.vote, known.until) = (handed.vote, handed.until);
             return;
         }
@@ -345,11 +346,11 @@ impl Replica {
         if coordinator.handed.len() < HANDED_MAX {
             coordinator.handed.push(handed);
         }
-        // Its own group may be away, too: each proposes the other's.
+        // This node may also have forwarded its own batch to the sender. Each node then proposes the other's batch.
         self.next_group(turn, &row);
     }
 
-    /// A ballot is chosen: tells those whose groups it carried.
+    /// Sends a chosen value to the coordinators whose batches it contains.
     pub(crate) fn answer_handed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -360,9 +361,9 @@ impl Replica {
         if group.handed.is_empty() {
             return;
         }
-        // The votes are used up here, whoever logs the outcome.
+        // The outcome relies on the votes that this node received, even though other nodes log it.
         self.store_all_seen(turn);
-        // Who hands its own groups to somebody else is no owner.
+        // A node that forwards its own batches is not the owner.
         let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();
         let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {
@@ -404,7 +405,7 @@ impl Replica {
         }
     }
 
-    /// The owner combined a group of the row, and it is chosen.
+    /// Handles the owner's response that a forwarded batch was chosen.
     pub(crate) fn on_combined(
         &mut self,
         turn: &mut Turn<'_>,
@@ -450,7 +451,7 @@ impl Replica {
         self.next_group(turn, row);
     }
 
-    /// The time of a conversation with a row's owner is over: the group is proposed here. Whether it was one.
+    /// Reclaims a forwarded batch after a timeout, to propose it here. Returns `false` if the round does not belong to a forwarded batch.
     pub(crate) fn take_back(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == round;
@@ -467,7 +468,7 @@ impl Replica {
         true
     }
 
-    /// What a row's coordinator handed to a node, or to anybody, is proposed here.
+    /// Reclaims a row's batches that were forwarded to the node `from`, or to any node if it is `None`.
     pub(crate) fn take_back_all(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
         let Some(coordinator) = self.strong.coordinators.get(row) else {
             return;
@@ -482,7 +483,7 @@ impl Replica {
         }
     }
 
-    /// A node does not answer any more: what was handed to it is proposed here.
+    /// Reclaims all batches that were forwarded to a node that has become unreachable.
     pub(crate) fn take_back_combined(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         let some = |(_, coordinator): &(&Row, &Coordinator)| !coordinator.away.is_empty();
         let rows = self.strong.coordinators.iter().filter(some);
@@ -491,7 +492,7 @@ impl Replica {
         }
     }
 
-    /// Tells those whose groups a ballot carries before it is chosen. Only a mutant does.
+    /// Answers forwarded batches before their value is chosen. Only a mutant does this.
     pub(crate) fn answer_handed_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
         if !self.rules.broken(Mutant::CombinedBeforeChosen) {
             return;

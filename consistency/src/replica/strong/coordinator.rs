@@ -94,7 +94,7 @@ impl Replica {
         }
     }
 
-    /// Answers a compare-and-set from the own slot if it would fail there. Only a mutant calls it.
+    /// Rejects a compare-and-set if it would fail against the local slot. Only a mutant calls it.
     fn cas_false_from_cache(&mut self, turn: &mut Turn<'_>, id: JobId, row: &Row) -> bool {
         let Some(Command::CompareAndSet(_, expect, _)) =
             self.jobs.get(&id).map(|job| job.request.command.clone())
@@ -111,7 +111,7 @@ impl Replica {
         true
     }
 
-    /// Puts an operation into its row's queue, if its outcome can be logged.
+    /// Adds an operation to its row's queue. Rejects it if this region could not log the outcome, or if the queue is full.
     pub(crate) fn enqueue(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row) {
         if !self.region_reachable(turn.now.monotonic, row.shard()) {
             self.refuse(turn, id, Reason::QuorumUnreachable, REGION_GONE);
@@ -120,7 +120,7 @@ impl Replica {
         let jobs = &self.jobs;
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
         if coordinator.queue.len() >= ROW_QUEUE_MAX {
-            // Operations nobody waits for any more must not keep others out.
+            // Cancelled and expired requests must not occupy the queue.
             coordinator.queue.retain(|id| jobs.contains_key(id));
         }
         if coordinator.queue.len() >= ROW_QUEUE_MAX {
@@ -132,7 +132,7 @@ impl Replica {
         self.next_group(turn, &row);
     }
 
-    /// Takes the next group from the queue, or closes the coordinator when there is none.
+    /// Starts the row's next batch. A batch that came back from the owner goes before a new one.
     fn begin_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let number = self.clock.tick(turn.now).0;
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
@@ -167,7 +167,7 @@ impl Replica {
         self.begin_attempt(turn, row);
     }
 
-    /// Fills a group that was not proposed yet with operations somebody still waits for.
+    /// Adds forwarded batches to the current batch. Also adds queued operations, unless the batch is already fixed.
     fn fill_group(&mut self, row: &Row) {
         let jobs = &self.jobs;
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
@@ -176,7 +176,7 @@ impl Replica {
         let Some(group) = coordinator.group.as_mut() else {
             return;
         };
-        // Each of those has a name of its own, so it may join a group that was proposed.
+        // A forwarded batch has its own ID, so it can join a batch that is already fixed.
         group.take_handed(&mut coordinator.handed);
         if group.proposed {
             return;
@@ -195,7 +195,7 @@ impl Replica {
         self.prune_group(row);
     }
 
-    /// Takes operations nobody waits for out of a group that was not proposed yet.
+    /// Removes cancelled and expired requests from a batch that has not been proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
         if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
@@ -205,7 +205,7 @@ impl Replica {
         }
     }
 
-    /// The group leaves this coordinator's hands: its operations are fixed from now on, and each may be applied.
+    /// Fixes the operations of a batch before it leaves this node. From now on, each of them may take effect.
     pub(crate) fn fix_group(&mut self, row: &Row) {
         let Some(group) = self.group_mut(row) else {
             return;
@@ -220,7 +220,7 @@ impl Replica {
         }
     }
 
-    /// Takes out of a group what nobody waits for any more: it may have taken effect, and is not proposed again.
+    /// Stops proposing the batches that no client waits for. They may already have taken effect.
     fn drop_given_up(&mut self, now: Duration, row: &Row) {
         let jobs = &self.jobs;
         let Some(group) = self.strong.group_mut(row) else {
@@ -233,7 +233,7 @@ impl Replica {
         }
     }
 
-    /// Starts an attempt at the row's group under a fresh ballot.
+    /// Starts an attempt to get the row's batch chosen, on the first path that applies.
     pub(crate) fn begin_attempt(&mut self, turn: &mut Turn<'_>, row: &Row) {
         self.fill_group(row);
         self.drop_given_up(turn.now.monotonic, row);
@@ -258,7 +258,7 @@ impl Replica {
         self.ask_voters(turn, row.shard(), &Message::Prepare { vote, ballot });
     }
 
-    /// The group is done or abandoned: the next one, or none.
+    /// Ends a finished or abandoned batch, and starts the next one if there is any.
     fn end_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let group = self
             .strong
@@ -271,7 +271,7 @@ impl Replica {
         self.next_group(turn, row);
     }
 
-    /// Begins the next group, unless one runs: what was woken meanwhile may have begun it.
+    /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is running, which a resumed request may have started.
     pub(crate) fn next_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
         let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
@@ -293,14 +293,14 @@ impl Replica {
         self.strong.group_mut(row)
     }
 
-    /// A fresh conversation for the row's group, with its own patience.
+    /// Starts a new round for the row's batch, with the default timeout.
     fn next_round_for(&mut self, turn: &Turn<'_>, row: &Row) -> u64 {
         let attempts = self.strong.coordinators.get(row).map_or(0, |c| c.attempts);
         let patience = self.attempt_patience(turn.now.monotonic, row.shard(), attempts);
         self.next_round_within(turn, row, patience)
     }
 
-    /// A fresh conversation for the row's group that lasts this long.
+    /// Starts a new round for the row's batch, with the timeout `patience`.
     pub(crate) fn next_round_within(
         &mut self,
         turn: &Turn<'_>,
@@ -328,7 +328,7 @@ impl Replica {
             .remove(&(at, Timer::Attempt(row.clone(), round)));
     }
 
-    /// Where a vote of a conversation belongs.
+    /// Builds the header that identifies a round in requests and responses.
     pub(crate) fn vote(&self, row: &Row, round: u64) -> Vote {
         let held = self.shards.get(&row.shard());
         Vote {
@@ -338,7 +338,7 @@ impl Replica {
         }
     }
 
-    /// Asks every voter of a shard, this node included.
+    /// Sends a request to every voter of a shard, including this node.
     pub(crate) fn ask_voters(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
         let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
@@ -347,7 +347,7 @@ impl Replica {
         }
     }
 
-    /// The same, with one message for each other region.
+    /// Like [`Replica::ask_voters`], but reaches each other region through a relay.
     fn ask_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
         let regions = held.map(|held| held.voters().regions().clone());
@@ -365,13 +365,13 @@ impl Replica {
 
     pub(crate) fn ask_voter(&mut self, turn: &mut Turn<'_>, node: NodeId, message: Message) {
         match node == self.me.node {
-            // The own vote is cast in this step and counted when it is durable.
+            // This node votes in the current step, and the vote counts once it is durable.
             true => self.on_vote_message(turn, node, message),
             false => self.send(turn, node, message),
         }
     }
 
-    /// A voter promised.
+    /// Counts a promise, and proposes a value once a quorum has promised.
     pub(crate) fn on_promised(
         &mut self,
         turn: &mut Turn<'_>,
@@ -401,14 +401,14 @@ impl Replica {
         };
         let opening = ProposalStart {
             ballot,
-            // Right behind it: who came by since then is not in its way.
+            // Reserve the directly following ballot, so that it does not block any proposer that has started since.
             next: ballot.following(),
             path: Path::Prepared,
         };
         self.propose(turn, &row, opening, base);
     }
 
-    /// A base is reached: applies the group and asks the voters to accept the result, and to promise the next ballot.
+    /// Applies the batch to the base value, and asks the voters to accept the result and to promise the next ballot.
     pub(crate) fn propose(
         &mut self,
         turn: &mut Turn<'_>,
@@ -428,7 +428,7 @@ impl Replica {
         if base.absorbed {
             self.strong.dependencies.note_absorbed();
         }
-        // Whoever gave up meanwhile was told that nothing was applied.
+        // Remove the requests that have timed out, because their clients were told that nothing was applied.
         self.prune_group(row);
         let batches = self.batches(row);
         if batches.is_empty() {
@@ -490,12 +490,12 @@ impl Replica {
             .is_some_and(|c| c.attempts > 0);
         match tried {
             false => self.ask_regions(turn, row.shard(), accept),
-            // Should a relay be silent, the next attempt does without.
+            // A relay may have failed, so later attempts contact each voter directly.
             true => self.ask_voters(turn, row.shard(), accept),
         }
     }
 
-    /// Takes in what this coordinator has applied: its own promise need not be among the quorum's.
+    /// Absorbs the row's local eventual state, because this node's own promise may not be part of the quorum.
     fn absorb_own(
         &self,
         turn: &mut Turn<'_>,
@@ -511,7 +511,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What this coordinator itself has applied to a row: a session may count on it.
+    /// The row's state in the local eventual view, which a session may depend on.
     fn own_eventual(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Eventual>, Damaged> {
         let record = self.record_to_tell(turn, row)?;
         Ok(record.map(|record| Eventual {
@@ -520,7 +520,7 @@ impl Replica {
         }))
     }
 
-    /// What goes out under the next ballot: the own group, unless nobody waits for it, then those of others.
+    /// The batches to propose under the next ballot: the local batch if it has operations, followed by the forwarded batches.
     pub(crate) fn batches(&self, row: &Row) -> Vec<Batch> {
         let Some(group) = self.group(row) else {
             return Vec::new();
@@ -531,7 +531,7 @@ impl Replica {
         own.into_iter().chain(handed).collect()
     }
 
-    /// A group of this coordinator, without what this node has applied.
+    /// Builds the `Batch` for local operations, without the row's eventual state.
     pub(crate) fn own_batch(&self, row: &Row, group: &Group) -> Batch {
         let oldest = self
             .strong
@@ -547,7 +547,7 @@ impl Replica {
         }
     }
 
-    /// Where groups are applied: under this ballot.
+    /// The parameters for applying batches to a row under this ballot.
     pub(crate) fn place(&mut self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> Place {
         let value_type = self.topology.holds(row);
         Place {
@@ -560,7 +560,7 @@ impl Replica {
         }
     }
 
-    /// Another operation's value under the same ballot. Only a mutant makes one.
+    /// Builds a second value for the same ballot. Only a mutant does this.
     fn second_proposal(
         &mut self,
         row: &Row,
@@ -584,7 +584,7 @@ impl Replica {
         Some((value, id, outcomes.pop()?))
     }
 
-    /// A voter accepted a proposal of this coordinator.
+    /// Counts an acceptance of this coordinator's proposal.
     pub(crate) fn on_proposal_accepted(
         &mut self,
         turn: &mut Turn<'_>,
@@ -621,7 +621,7 @@ impl Replica {
         }
     }
 
-    /// The group's value is chosen: logs it, answers when the entry is durable, goes on.
+    /// Completes a batch whose value is chosen, and starts the next batch.
     pub(crate) fn on_chosen(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let Some(group) = self
             .strong
@@ -647,7 +647,7 @@ impl Replica {
         self.next_group(turn, row);
     }
 
-    /// A group that is chosen: logs the value, answers when the entry is durable.
+    /// Logs the value of a chosen batch, and replies once the entry is durable.
     pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
         self.end_attempt(row, group.round, group.round_ends);
         if let GroupPhase::Accept(proposal) = &group.phase {
@@ -670,10 +670,11 @@ impl Replica {
         }
     }
 
-    /// A voter refused: a higher ballot is about. Pause, then a new ballot.
+    /// Handles a rejection by a higher ballot. Forwards the batch to that ballot's proposer, or retries with a new ballot,
+    /// usually after a backoff.
     pub(crate) fn on_proposal_refused(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
         turn.note(Note::Nacked);
-        // Ballots are clock values: having seen it, the next one lies above.
+        // Ballots are clock values, so this puts the next ballot above the competing one.
         let _ = self.clock.adopt(Hlc(promised.n));
         if self.yields(turn, row, promised) && self.begin_combining(turn, row) {
             return;
@@ -708,7 +709,7 @@ impl Replica {
         self.set_timer(turn.now.monotonic + pause, Timer::Retry(row.clone()));
     }
 
-    /// The pause of a row's coordinator is over.
+    /// Resumes a row's coordinator after a pause.
     pub(crate) fn on_retry_timer(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let paused = self
             .group_mut(row)
@@ -719,7 +720,7 @@ impl Replica {
         }
     }
 
-    /// An attempt has lasted long enough: votes were lost. A new ballot.
+    /// Handles the timeout of a round, usually by starting an attempt with a new ballot.
     pub(crate) fn on_attempt_timer(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) {
         if self.ask_owner_again(turn, row, round) || self.take_back(turn, row, round) {
             return;
@@ -737,7 +738,7 @@ impl Replica {
         }
     }
 
-    /// Restarts what runs in a shard under new ballots: its epoch changed.
+    /// Restarts the proposals in a shard with new ballots, after its epoch or its voters have changed.
     pub(crate) fn restart_proposals(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let rows: Vec<Row> = self
             .strong
@@ -752,7 +753,7 @@ impl Replica {
         }
     }
 
-    /// Closes a row's coordinator; who waited for it.
+    /// Removes a row's coordinator, and returns the jobs that were waiting for it.
     pub(crate) fn abandon(&mut self, row: &Row) -> Vec<JobId> {
         let Some(coordinator) = self.strong.coordinators.remove(row) else {
             return Vec::new();
@@ -773,7 +774,7 @@ impl Replica {
     }
 }
 
-/// The bytes that a strong operation writes.
+/// The number of bytes that a strong operation writes.
 fn payload(command: &Command) -> usize {
     match command {
         Command::Put(_, value)
@@ -812,7 +813,7 @@ fn operation_of(topology: &Topology, request: &Request, resets: bool) -> Option<
     })
 }
 
-/// Counts what is rare about a group that goes out on top of a value.
+/// Reports the rare code paths that a proposal takes: a deduplicated retry, or several operations in one batch.
 fn note_group(turn: &mut Turn<'_>, base: &StrongValue, batches: &[Batch]) {
     if recalls_any(base, batches) {
         turn.note(Note::RequestRecalled);

@@ -36,19 +36,19 @@ use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::group::{GroupPhase, GroupProposal};
 
-/// A way to a quorum of this region and another one.
+/// A route through a quorum that consists of this region and one other region.
 #[derive(Clone, Debug)]
 pub(crate) struct DelegationRoute {
     /// The other region.
     pub(crate) region: RegionId,
-    /// Who comes after this node.
+    /// The nodes that the batch visits after this node, in order.
     nodes: Vec<NodeId>,
     round_trip: Duration,
 }
 
 impl Replica {
-    /// The ways to a quorum that answers, nearest region first. None while this node may not vote, and none where more
-    /// than two regions are needed.
+    /// The routes through a reachable quorum, nearest region first. There are none if this node may not vote, or if a quorum
+    /// needs more than two regions.
     pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<DelegationRoute> {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_delegate()) else {
             return Vec::new();
@@ -61,7 +61,8 @@ impl Replica {
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
         let way = |region: &RegionId| {
             let mut far = self.nearest(now, voters, *region);
-            // The last one executes. A new replica may still lack the watermark, above which a row begins that was forgotten.
+            // The last node executes the batch. It must not be a new replica, which may lack the watermark above which a
+            // collected row restarts.
             let is_old = |node: &NodeId| held.placement.servers().contains(*node);
             let blind = self.rules.broken(Mutant::LearnerExecutes);
             far.sort_by_key(|node| is_old(node) != blind);
@@ -80,8 +81,8 @@ impl Replica {
         ways
     }
 
-    /// The voters of a region that make its majority together with this node, as far as they answer and vote: nearest first. Who was
-    /// on a way that was not answered is taken last.
+    /// Selects enough reachable voters of a region for its majority, counting this node. Prefers the nearest voters, but
+    /// puts those with recent delegation timeouts last.
     fn nearest(&self, now: Duration, voters: &Voters, region: RegionId) -> Vec<NodeId> {
         let answers = |node: &NodeId| {
             let peer = self.peers.get(node)?;
@@ -100,12 +101,12 @@ impl Replica {
         taken
     }
 
-    /// Whether this node remembers all its votes: its promise is one, and so is what it accepts.
+    /// Whether this node is sure that it has not lost votes. A delegating node votes twice, with its promise and its acceptance.
     pub(crate) fn may_delegate(&self) -> bool {
         self.votes() || self.rules.broken(Mutant::DelegatesWithoutVote)
     }
 
-    /// Delegates the row's group, which somebody waits for, if that takes one round trip; whether it did.
+    /// Delegates the row's batch if a suitable route exists. Returns whether it did.
     pub(crate) fn begin_delegation(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let ways = self.ways(turn.now.monotonic, row.shard());
         let Some(group) = self.group(row) else {
@@ -131,7 +132,7 @@ impl Replica {
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
-            // A way of several replicas is longer than that of a kept ballot; a way of one is not.
+            // A reserved ballot is faster than a route through several replicas, but not faster than a route through one.
             next: (way.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),
@@ -151,7 +152,7 @@ impl Replica {
         true
     }
 
-    /// A fresh ballot; a mutant goes on under that of the delegation before.
+    /// Returns a new ballot. A mutant reuses the ballot of the previous delegation.
     fn ballot_to_delegate(&mut self, turn: &Turn<'_>, row: &Row) -> Ballot {
         let before = self.group(row).and_then(|group| group.delegated_under());
         match before.filter(|_| self.rules.broken(Mutant::DelegationReusesBallot)) {
@@ -160,8 +161,8 @@ impl Replica {
         }
     }
 
-    /// This node's own promise, written in this step, and the group with those handed to it. `None` when it promised as
-    /// high a ballot, when its record is damaged, or when it is too much to send: then the ordinary way is taken.
+    /// Writes this node's promise, and returns it with the batches to delegate. Returns `None` if the ballot is not above the current
+    /// promise, if the row is damaged, or if the message would be too large. The caller then uses the two ordinary phases.
     fn what_to_ship(
         &mut self,
         turn: &mut Turn<'_>,
@@ -188,17 +189,17 @@ impl Replica {
         Some((promise_of(slot, record), batches))
     }
 
-    /// A group comes by: promises beside those who did, and executes it if that makes a quorum.
+    /// Adds this node's promise to a delegated batch. Executes the batch if that completes a quorum, and otherwise forwards it.
     pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, group: Delegate) {
         let short = |batch: &Batch| batch.operations.len() <= GROUP_OPERATIONS_MAX;
         if group.errands.len() > HANDED_MAX + 1 || !group.errands.iter().all(short) {
-            // No honest coordinator sends so many.
+            // A correct coordinator never sends this many.
             return;
         }
         let votes = self.peers.get(&from).is_some_and(|peer| peer.votes);
         let votes = votes || self.rules.broken(Mutant::DelegatesWithoutVote);
         if !votes || group.promises.by.last() != Some(&from) {
-            // The promise of who sent it is none. One that votes since a moment is asked again, by the ordinary way.
+            // The sender's promise does not count. If the sender has only just begun to vote, the ordinary phases will ask it again.
             return;
         }
         let (mut slot, record) = match self.load_row(turn, &group.vote.row) {
@@ -244,7 +245,8 @@ impl Replica {
         }
     }
 
-    /// Sends a group to the next replica on its way. One that ends before a quorum was planned by nobody honest.
+    /// Sends a batch to the next replica on its route. Drops the batch if the route ends before a quorum, which no correct
+    /// coordinator plans.
     fn pass_on(&mut self, turn: &mut Turn<'_>, mut group: Delegate) {
         if !group.ahead.is_empty() {
             let next = group.ahead.remove(0);
@@ -252,7 +254,7 @@ impl Replica {
         }
     }
 
-    /// Tells the proposer that a higher ballot is in the way.
+    /// Reports a higher promised ballot to the proposer.
     fn refuse_delegate(&mut self, turn: &mut Turn<'_>, vote: Vote, ballot: Ballot, nack: Nack) {
         let refusal = Message::Nack {
             vote,
@@ -262,7 +264,7 @@ impl Replica {
         self.send(turn, ballot.origin.node, refusal);
     }
 
-    /// A group comes back that this node has promised: accepts what was made of it.
+    /// Accepts the result of a delegated batch that this node has promised, on its way back to the proposer.
     pub(crate) fn on_delegated_back(
         &mut self,
         turn: &mut Turn<'_>,
@@ -282,7 +284,7 @@ impl Replica {
         }
     }
 
-    /// Writes down what this slot has accepted, and sends it to the next replica on the way back.
+    /// Stores the accepted value, and sends it to the next replica on the way back.
     fn pass_back(
         &mut self,
         turn: &mut Turn<'_>,
@@ -301,8 +303,7 @@ impl Replica {
         }
     }
 
-    /// The group was executed, and everybody else on its way has accepted what came of it: this node's vote completes
-    /// the quorum.
+    /// Handles the result of a delegation, which all other replicas on the route have accepted. This node's vote completes the quorum.
     pub(crate) fn on_delegated(&mut self, turn: &mut Turn<'_>, made: Delegated) {
         let (row, ballot) = (&made.vote.row, made.ballot);
         let delegated = self.group(row).and_then(|group| group.delegated_under());
@@ -310,7 +311,7 @@ impl Replica {
             return;
         }
         if !self.may_delegate() {
-            // What this node accepts counts no more: the others may still choose.
+            // This node has stopped voting, but the other voters can still choose a value.
             self.begin_attempt(turn, row);
             return;
         }
@@ -345,7 +346,7 @@ impl Replica {
         self.accept_delegated(turn, row, ballot, made.next, &value);
     }
 
-    /// This node's own vote on what was made of its group; it counts in this step.
+    /// Accepts the result of this node's delegation, and counts that vote in the same step.
     fn accept_delegated(
         &mut self,
         turn: &mut Turn<'_>,
@@ -373,7 +374,7 @@ impl Replica {
         }
     }
 
-    /// These answered, however late: groups may go their way again.
+    /// Makes these nodes eligible for delegation again, because they have responded, even if late.
     pub(crate) fn praise_delegates(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             if let Some(peer) = self.peers.get_mut(node) {
@@ -382,7 +383,7 @@ impl Replica {
         }
     }
 
-    /// A row's group, if it was delegated, did not come back in time: somebody on its way does not answer.
+    /// Counts a timeout against every node on the route, if the row's batch was delegated.
     pub(crate) fn miss_delegates(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
         let Some(GroupPhase::Delegate(_, way)) = self.group(row).map(|group| &group.phase) else {

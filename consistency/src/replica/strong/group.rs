@@ -19,43 +19,43 @@ use crate::replica::pending::JobId;
 use crate::replica::strong::combining::ForwardedGroup;
 use crate::replica::strong::delegation::DelegationRoute;
 
-/// What runs and waits on one row.
+/// The running and waiting strong operations of one row.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Coordinator {
     pub(crate) queue: VecDeque<JobId>,
-    /// Groups of other coordinators, for the next ballot.
+    /// Batches that other coordinators have forwarded, to be proposed with the next ballot.
     pub(crate) handed: Vec<ForwardedGroup>,
-    /// The group that is proposed here.
+    /// The batch that this node is proposing.
     pub(crate) group: Option<Group>,
-    /// Groups that another coordinator was handed.
+    /// Batches that this node has forwarded to the row's owner.
     pub(crate) away: Vec<Group>,
-    /// Groups that came back from there as they were, to be proposed here.
+    /// Forwarded batches that came back without a result, and need another attempt.
     pub(crate) back: VecDeque<Group>,
     pub(crate) attempts: u32,
-    /// Until when what comes by is collected, if several groups are away.
+    /// If several batches are at the owner, new operations accumulate until this time.
     pub(crate) paced_until: Duration,
-    /// Groups begun so far.
+    /// The number of batches started so far.
     pub(crate) begun: u64,
 }
 
-/// The group in flight.
+/// A batch in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
-    /// The same for every attempt.
+    /// The ID of the batch, which is the same in every attempt.
     pub(crate) number: u64,
-    /// How many groups were begun before it.
+    /// The position of the batch among those that this coordinator has started.
     pub(crate) ordinal: u64,
     pub(crate) jobs: Vec<JobId>,
     pub(crate) operations: Vec<Operation>,
-    /// Whether it was proposed: from then on its operations are fixed.
+    /// Whether the batch has been proposed, which fixes its operations.
     pub(crate) proposed: bool,
-    /// Groups of other coordinators that go out under the same ballot.
+    /// Batches of other coordinators that are proposed under the same ballot.
     pub(crate) handed: Vec<ForwardedGroup>,
-    /// The regions it was delegated to; to none twice.
+    /// The regions to which the batch has been delegated. Each region is tried at most once.
     pub(crate) delegates: Vec<RegionId>,
-    /// Who was asked to combine it, once for each time.
+    /// The owners to which the batch has been forwarded, with one element per request.
     pub(crate) combiners: Vec<NodeId>,
-    /// Whether a higher ballot stood in its way: then it is prepared.
+    /// Whether a higher ballot has rejected the batch. It is then no longer delegated.
     pub(crate) refused: bool,
     pub(crate) round: u64,
     /// When the current round times out.
@@ -66,9 +66,9 @@ pub(crate) struct Group {
 
 #[derive(Clone, Debug)]
 pub(crate) enum GroupPhase {
-    /// The group went this way under this ballot.
+    /// The batch was delegated with this ballot along this route.
     Delegate(Ballot, DelegationRoute),
-    /// This coordinator was handed the group, to combine it into its next ballot.
+    /// The batch was forwarded to this owner, which proposes it with its next ballot.
     Combine(NodeId),
     Prepare(Attempt),
     Accept(GroupProposal),
@@ -82,21 +82,21 @@ pub(crate) struct GroupProposal {
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) votes: Tally,
     pub(crate) absorbed: bool,
-    /// When its operations were applied: what had expired by then was absent for them.
+    /// The time at which the operations were applied. They treated a value that had expired by then as absent.
     pub(crate) moment: Hlc,
     pub(crate) path: Path,
-    /// The ballot asked for along with this one; `None` where another node proposed.
+    /// The promises for the next ballot, which was requested together with this one. `None` if another node proposed the value.
     pub(crate) along: Option<Along>,
 }
 
 impl Coordinator {
-    /// Whether the next group would have something to do.
+    /// Whether any operation or batch is waiting to be proposed.
     pub(crate) fn is_waited_for(&self) -> bool {
         !(self.queue.is_empty() && self.handed.is_empty() && self.back.is_empty())
     }
 
-    /// Whether the next group may begin: not another one that goes away, should too many be or the last one have left
-    /// just now, and not one so far behind the oldest under way that a value might forget that one.
+    /// Whether the next batch may start. A batch that would be forwarded waits if too many are at the owner, or if the last one has just
+    /// left. A batch also waits if it could push the oldest batch in progress out of the value's list of recent batches.
     pub(crate) fn is_free(&self, now: Duration) -> bool {
         if self.group.is_some() {
             return false;
@@ -112,18 +112,18 @@ impl Coordinator {
         !self.back.is_empty() || (near && (stays || leaves))
     }
 
-    /// The lowest number of a group that is under way.
+    /// The lowest ID among the batches in progress.
     pub(crate) fn oldest(&self) -> Option<u64> {
         let groups = self.group.iter().chain(&self.away).chain(&self.back);
         groups.map(|group| group.number).min()
     }
 
-    /// Whether this coordinator, or anybody but this node, wants something of the row.
+    /// Whether work for the row is waiting from a coordinator other than `node`, including this one.
     pub(crate) fn is_wanted_beside(&self, node: NodeId) -> bool {
         !self.queue.is_empty() || self.handed.iter().any(|handed| handed.from != node)
     }
 
-    /// Takes a group that was handed over.
+    /// Removes and returns a batch that was forwarded to the owner.
     pub(crate) fn take_away(&mut self, which: impl Fn(&Group) -> bool) -> Option<Group> {
         let at = self.away.iter().position(which)?;
         Some(self.away.swap_remove(at))
@@ -131,7 +131,7 @@ impl Coordinator {
 }
 
 impl Group {
-    /// Takes what was handed over, before a new ballot; what its proposers gave up meanwhile is dropped.
+    /// Adds newly forwarded batches before a new ballot. Drops the batches that their coordinators have abandoned since.
     pub(crate) fn take_handed(&mut self, handed: &mut Vec<ForwardedGroup>) {
         for mut new in handed.drain(..) {
             let given_up = |it: &ForwardedGroup| {
@@ -145,19 +145,19 @@ impl Group {
         }
     }
 
-    /// The same group of the same coordinator, if it goes out with this one.
+    /// Finds an earlier copy of a forwarded batch among those that are proposed with this batch.
     pub(crate) fn known(&mut self, handed: &ForwardedGroup) -> Option<&mut ForwardedGroup> {
         let number = handed.batch.group;
         let same = |it: &&mut ForwardedGroup| it.from == handed.from && it.batch.group == number;
         self.handed.iter_mut().find(same)
     }
 
-    /// Whether it may be delegated to this region.
+    /// Whether the batch may be delegated to this region.
     pub(crate) fn suits(&self, region: RegionId) -> bool {
         !self.refused && !self.delegates.contains(&region)
     }
 
-    /// The ballot under which it is delegated.
+    /// The ballot of the current delegation, if any.
     pub(crate) fn delegated_under(&self) -> Option<Ballot> {
         match self.phase {
             GroupPhase::Delegate(ballot, _) => Some(ballot),

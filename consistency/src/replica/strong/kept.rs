@@ -26,7 +26,7 @@ use crate::replica::strong::StrongState;
 use crate::replica::strong::group::{Group, GroupPhase};
 use crate::replica::{Replica, Timer};
 
-/// The ballots kept, by row, in two generations: when the younger one is full, the older one is forgotten.
+/// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeptBallots {
     young: BTreeMap<Row, (Kept, Duration)>,
@@ -52,7 +52,7 @@ impl KeptBallots {
         (now < until).then_some(kept)
     }
 
-    /// Forgets a shard's: its epoch changed, and promises of different epochs never count together.
+    /// Drops the reserved ballots of a shard whose epoch has changed, because promises from different epochs never count together.
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.young.retain(|row, _| row.shard() != shard);
         self.old.retain(|row, _| row.shard() != shard);
@@ -67,16 +67,16 @@ impl StrongState {
     }
 }
 
-/// What the proposal of a group begins with.
+/// The ballots and the path of a new proposal.
 pub(crate) struct ProposalStart {
     pub(crate) ballot: Ballot,
-    /// The ballot to be promised along with it.
+    /// The ballot to reserve together with this proposal.
     pub(crate) next: Ballot,
     pub(crate) path: Path,
 }
 
 impl Replica {
-    /// A group of this coordinator is chosen: keeps the ballot that its quorum promised along with it.
+    /// Keeps the next ballot after a local batch was chosen, if a quorum has promised that ballot.
     pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, group: &Group) {
         let GroupPhase::Accept(proposal) = &group.phase else {
             return;
@@ -89,12 +89,13 @@ impl Replica {
         }
     }
 
-    /// Proposes the row's group under the kept ballot, if there is one and nobody came by; whether it did.
+    /// Proposes the row's batch with the reserved ballot, unless there is none or another proposer has overridden it.
+    /// Returns whether it did.
     pub(crate) fn begin_kept(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
         if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
-            // A step writes one accepted value of a row, and this one's counts. So every vote that counts is written, and
-            // who watches what is written (the simulator) sees them all.
+            // Wait for the next step, because a step can write only one accepted value per row. Every vote that counts is
+            // then written, and the simulator, which observes the writes, sees all of them.
             if let Some(group) = self.group_mut(row) {
                 group.phase = GroupPhase::Paused;
             }
@@ -118,14 +119,14 @@ impl Replica {
         true
     }
 
-    /// The kept ballot of a row, and what its group rests on.
+    /// Removes the reserved ballot of a row, and returns it with the base value for the next batch.
     fn take_kept(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
         let now = turn.now.monotonic;
         let kept = self.strong.kept.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {
             self.strong.kept.keep(row, kept, now);
         }
-        // A read is proposed to show what a quorum holds: it has to ask one.
+        // A proposed read must see the eventual writes of a quorum, so it needs the prepare phase.
         let batches = self.batches(row);
         let mut operations = batches.iter().flat_map(|batch| &batch.operations);
         if !self.may_delegate() || operations.any(|it| it.action == Action::Read) {
@@ -133,10 +134,11 @@ impl Replica {
         }
         let (slot, record) = self.load_row(turn, row).ok()?;
         if record.is_some_and(|record| record.chosen > slot.accepted) {
-            // Somebody came by, and asked others.
+            // Another proposer has had a newer value chosen without this acceptor.
             return None;
         }
-        // Nobody is asked what moment has come, and elsewhere it may be later: whoever read that the value has ended is right.
+        // This path skips the prepare phase, so it does not learn the clocks of other nodes. One of them may be ahead, and
+        // may already have reported the value as expired.
         let soon = self.clock.moment(turn.now).plus_ms(CLOCKS_APART_MAX_MS);
         let ends = slot.value.as_ref().is_some_and(|value| value.ends_by(soon));
         if ends && !self.rules.broken(Mutant::KeptThoughEnding) {

@@ -20,20 +20,19 @@ use crate::replica::pending::{JobId, Requester};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing};
 
-/// Why a strong operation is refused whose quorum does not answer.
+/// The error message for a strong operation whose quorum is unreachable.
 pub(crate) const UNREACHABLE: &str = "this node cannot reach a majority of regions; retry in another region, or use level \
     session or eventual";
 const UNREACHABLE_BEGUN: &str = "the quorum became unreachable while the operation was in progress; retry with the same \
     request id in another region";
-/// Why a strong operation is refused whose quorum answers, but not the region that must log it.
+/// The error message for a strong operation whose quorum is reachable, but whose outcome this region cannot log.
 pub(crate) const REGION_GONE: &str = "this node cannot reach a majority of the key's replicas in its own region, which \
     must record the outcome; nothing was applied. Retry in another region";
 const LOST: &str = "this node detected that it had lost data while the operation was in progress; retry with the same \
                     request id on another node";
 
 impl Replica {
-    /// Whether everybody answers whom a strong operation needs: a quorum that votes, and the majority
-    /// of this region that logs the outcome.
+    /// Whether all nodes that a strong write needs are reachable: a quorum of voters, and a majority of this region to log the outcome.
     pub(crate) fn quorum_reachable(&self, now: Duration, shard: ShardId) -> bool {
         self.voters_reachable(now, shard) && self.region_reachable(now, shard)
     }
@@ -46,7 +45,7 @@ impl Replica {
         }
     }
 
-    /// Whether a majority of the own region's replicas answers, so that an own entry can be committed.
+    /// Whether a majority of the replicas in this region is reachable, so that this node can commit an entry.
     pub(crate) fn region_reachable(&self, now: Duration, shard: ShardId) -> bool {
         let takes = |node: NodeId| {
             let peer = self.peers.get(&node);
@@ -57,7 +56,7 @@ impl Replica {
             && self.committers(shard).is_none_or(|it| it.reached(takes))
     }
 
-    /// Whether a quorum of a shard's voters answers and votes: enough to read what is logged here.
+    /// Whether a quorum of a shard's voters is reachable and voting. That is enough to read a value that is already logged here.
     pub(crate) fn voters_reachable(&self, now: Duration, shard: ShardId) -> bool {
         let votes = |node: NodeId| match node == self.me.node {
             true => self.votes(),
@@ -71,7 +70,7 @@ impl Replica {
             .is_some_and(|held| held.voters().reached(votes))
     }
 
-    /// The round trip to the nearest quorum of a shard; to the farthest region that answers where none does.
+    /// The round-trip time to a shard's nearest quorum. If no quorum is reachable, returns the time to the farthest reachable region.
     pub(crate) fn quorum_round_trip(&self, now: Duration, shard: ShardId) -> Duration {
         let Some(held) = self.shards.get(&shard) else {
             return Duration::ZERO;
@@ -82,13 +81,13 @@ impl Replica {
         majority.or(trips.last().copied()).unwrap_or(Duration::ZERO)
     }
 
-    /// The round trip to the nearest majority of all regions; `None` while none answers.
+    /// The round-trip time to the nearest majority of all regions, or `None` if no majority is reachable.
     pub(crate) fn regions_round_trip(&self, now: Duration) -> Option<Duration> {
         let regions = &self.established().regions;
         majority_time(&self.round_trips(now, regions), regions.len())
     }
 
-    /// The round trips to the regions of which a voter answers, shortest first: to the own one it takes none.
+    /// The round-trip times to the regions that have a reachable voter, shortest first. The local region counts as zero.
     fn round_trips(
         &self,
         now: Duration,
@@ -108,13 +107,12 @@ impl Replica {
         trips
     }
 
-    /// When what should take so long is late: a quarter beyond it, and what syncs and a busy machine add.
+    /// The timeout for a response with this expected latency. It adds a quarter, plus a margin for syncs and scheduling delays.
     pub(crate) fn late_after(expected: Duration) -> Duration {
         expected * 5 / 4 + Duration::from_millis(DELEGATE_HEDGE_MS)
     }
 
-    /// How long one attempt of a conversation with a quorum lasts; longer after earlier ones failed, in
-    /// case the round trip is estimated too short.
+    /// The timeout of one round with a quorum. It grows after failed attempts, in case the round-trip estimate is too low.
     pub(crate) fn attempt_patience(
         &self,
         now: Duration,
@@ -125,7 +123,7 @@ impl Replica {
         round_trips.max(Duration::from_millis(ATTEMPT_MS_MIN)) * 2u32.pow(attempts.min(3))
     }
 
-    /// Refuses every strong request whose quorum is gone: at once, not at its deadline.
+    /// Fails every strong request whose quorum is unreachable, without waiting for its deadline.
     pub(crate) fn refuse_unreachable(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let rows: Vec<Row> = self
@@ -158,8 +156,9 @@ impl Replica {
         }
     }
 
-    /// Whether a proposal may rest on this store: it takes in the own row, and may begin above the own watermark. Those of an old copy
-    /// would bring back what is forgotten. A node that has lost data gives the row's operations up; one in doubt makes another attempt.
+    /// Whether the local store can be trusted for a proposal. A proposal absorbs the local row and uses the local watermark,
+    /// so an old copy of the store could restore deleted data. A node that has lost data fails the row's operations. A node
+    /// whose store is not confirmed yet tries again later.
     pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         match self.membership.standing() {
             _ if self.rules.broken(Mutant::ProposedInDoubt) => true,
@@ -176,8 +175,8 @@ impl Replica {
         }
     }
 
-    /// Refuses everything that runs and waits on a row whose record is damaged here: what rests on it
-    /// would be shown, or chosen, without what it held.
+    /// Fails all running and queued operations on a row whose local record is damaged. Their results could omit writes that
+    /// the record contained.
     pub(crate) fn refuse_damaged(&mut self, turn: &mut Turn<'_>, row: &Row, damage: Damaged) {
         let refusal = self.meet_damage(turn, damage);
         self.refuse_row(turn, row, &refusal);

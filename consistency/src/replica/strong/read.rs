@@ -27,23 +27,23 @@ use crate::replica::step::Turn;
 use crate::replica::strong::reach::REGION_GONE;
 use crate::replica::{Replica, Timer};
 
-/// One strong read under way.
+/// A strong read in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct StrongRead {
     job: JobId,
     row: Row,
-    /// When this node asked: what has expired by then is absent. Every question carries this moment, so whoever answers it
-    /// lets no later read begin before.
+    /// The start time of the round. A value that has expired by then reads as absent. Every request carries this timestamp,
+    /// so no later read at a responding acceptor can use an earlier time.
     moment: Hlc,
-    /// What this node had accepted when it asked: answers leave that value out.
+    /// This node's accepted value at the start of the round. Acceptors omit that value from their responses.
     had: (Ballot, Option<Arc<StrongValue>>),
     reading: Reading,
     /// The unproven value that is being sent again.
     helped: Option<WriteBack>,
     round_trips: u8,
-    /// Rounds before this one.
+    /// The number of earlier rounds.
     attempts: u32,
-    /// Until when this round may last.
+    /// The time at which this round times out.
     until: Duration,
 }
 
@@ -55,15 +55,14 @@ struct WriteBack {
 }
 
 impl StrongRead {
-    /// The row it reads.
     pub(crate) fn row(&self) -> &Row {
         &self.row
     }
 }
 
 impl Replica {
-    /// Begins a strong read. If eventual state beyond the own slot is known here already, it is
-    /// proposed at once: asking first would only cost a round trip more.
+    /// Starts a strong read. If the local row has eventual writes that the local slot lacks, the read is proposed
+    /// immediately, because a query would only add a round trip.
     pub(crate) fn begin_read(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row) {
         self.begin_read_again(turn, id, row, 0);
     }
@@ -109,14 +108,14 @@ impl Replica {
         self.ask_voters(turn, row.shard(), &Message::Read { vote, have });
     }
 
-    /// Mutants that show eventual state without absorbing it must be let read.
+    /// Whether a mutant that returns eventual state without absorbing it is active. The read must then skip the proposal.
     fn reads_without_absorbing(&self) -> bool {
         use crate::mutants::Mutant::{QuorumEqualityInsteadOfAbsorption, StrongReadJoinsEventual};
         self.rules.broken(StrongReadJoinsEventual)
             || self.rules.broken(QuorumEqualityInsteadOfAbsorption)
     }
 
-    /// A voter answered a read.
+    /// Handles an acceptor's response to a read.
     pub(crate) fn on_read_answer(
         &mut self,
         turn: &mut Turn<'_>,
@@ -138,7 +137,7 @@ impl Replica {
             return;
         }
         if answer.value.is_none() && answer.accepted > Ballot::ZERO {
-            // Left out because this node had it when it asked; meanwhile it may have accepted others.
+            // The acceptor omitted the value that this node had at the start of the round. The local slot may have changed since.
             if answer.accepted != read.had.0 {
                 return;
             }
@@ -152,14 +151,14 @@ impl Replica {
         }
     }
 
-    /// Sends the newest value again, under its own ballot, to whoever lacks it.
+    /// Resends the newest value with its original ballot to the acceptors that lack it.
     fn help(&mut self, turn: &mut Turn<'_>, round: u64, ballot: Ballot, value: Arc<StrongValue>) {
         turn.note(Note::ReadHelped);
         let Some(read) = self.strong.reads.get_mut(&round) else {
             return;
         };
         let votes = Tally::from_iter(read.reading.accepted_by(ballot));
-        // Where the votes of the own region complete the quorum, nothing far is waited for.
+        // If the votes of the local region complete the quorum, this takes no round trip between regions.
         let own = self.me.region;
         let held = self.shards.get(&read.row.shard());
         let near = held.is_some_and(|held| {
@@ -193,7 +192,7 @@ impl Replica {
         }
     }
 
-    /// A voter accepted a value that a read sent again.
+    /// Counts an acceptance of a value that a read has resent.
     pub(crate) fn on_help_accepted(
         &mut self,
         turn: &mut Turn<'_>,
@@ -216,7 +215,7 @@ impl Replica {
         }
     }
 
-    /// A higher ballot is about: the read is proposed like a write.
+    /// Proposes a read like a write, because an acceptor has promised a higher ballot.
     pub(crate) fn on_help_refused(&mut self, turn: &mut Turn<'_>, round: u64) {
         if self.strong.reads.contains_key(&round) {
             self.propose_read(turn, round);
@@ -233,8 +232,8 @@ impl Replica {
         }
     }
 
-    /// The value is chosen: answers it, once an entry of this region carries it; unless it lacks what
-    /// this node has applied: its own answer need not be among the quorum's, yet a session counts on it.
+    /// Returns a chosen value to the client. If the value lacks writes that this node has applied, proposes the read
+    /// instead. This node may not be part of the quorum, but a session can depend on those writes.
     fn finish_read(
         &mut self,
         turn: &mut Turn<'_>,
@@ -268,11 +267,11 @@ impl Replica {
         }
     }
 
-    /// Whether a value ended between the moment that a read's questions carried and the latest that its answers told. Somebody
-    /// may have seen it expired then, so it is not shown alive; nor as absent before a quorum knows of that moment, or the
-    /// next read might not learn of it.
+    /// Whether a value expired between the start of the round and the latest timestamp in the responses. The read must then
+    /// restart. It cannot return the value, because another client may have seen it as expired. It cannot report the value
+    /// as absent either, because the next read might use an earlier time until a quorum has seen the later one.
     fn ended_meanwhile(&self, now: Now, asked: Hlc, value: &StrongValue) -> bool {
-        // Whatever an answer's clock showed was taken over when it came.
+        // The local clock already includes the timestamps of all responses.
         let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(asked);
         ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
     }
@@ -314,7 +313,7 @@ impl Replica {
         };
         reply.receipt.durable_regions.clear();
         match record.filter(|record| record.chosen >= ballot) {
-            // Some applied entry carries this ballot or a later one: the row's context names it.
+            // An applied entry has this ballot or a later one, and the row's context covers that entry.
             Some(record) => {
                 reply.context.join(&self.context_of(&record));
                 self.finish(turn, read.job, Ok(reply));
@@ -329,7 +328,7 @@ impl Replica {
         }
     }
 
-    /// A read has lasted long enough: answers were lost.
+    /// Restarts a read whose round has timed out.
     pub(crate) fn on_read_timer(&mut self, turn: &mut Turn<'_>, round: u64) {
         let now = turn.now.monotonic;
         if self
@@ -351,7 +350,7 @@ impl Replica {
         }
     }
 
-    /// Restarts the reads of a shard: its epoch changed.
+    /// Restarts the reads of a shard, after its epoch or its voters have changed.
     pub(crate) fn restart_reads(&mut self, turn: &mut Turn<'_>, shard: crate::key::ShardId) {
         let rounds: Vec<u64> = self
             .strong
@@ -365,7 +364,7 @@ impl Replica {
         }
     }
 
-    /// Takes the reads whose quorum is gone.
+    /// Removes the reads whose quorum is unreachable, and returns their jobs.
     pub(crate) fn take_unreachable_reads(&mut self, now: Duration) -> Vec<JobId> {
         let rounds: Vec<u64> = self
             .strong

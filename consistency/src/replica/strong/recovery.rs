@@ -28,19 +28,19 @@ use crate::replica::shard::Shard;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Timer};
 
-/// Rows whose accepted value is not known chosen.
+/// The rows whose accepted value is not known to be chosen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unsettled {
     rows: BTreeMap<Row, (Ballot, Duration)>,
 }
 
 impl Unsettled {
-    /// A value was accepted.
+    /// Marks a row as unsettled after a value was accepted.
     pub(crate) fn accepted(&mut self, row: &Row, ballot: Ballot, now: Duration) {
         self.rows.insert(row.clone(), (ballot, now));
     }
 
-    /// An entry with a chosen value was applied.
+    /// Marks a row as settled, if the chosen ballot is at least the accepted one.
     pub(crate) fn chosen(&mut self, row: &Row, chosen: Ballot) {
         if self
             .rows
@@ -51,20 +51,20 @@ impl Unsettled {
         }
     }
 
-    /// Nothing is known any more of what was accepted in a shard.
+    /// Removes all rows of a shard.
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.rows.retain(|row, _| row.shard() != shard);
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 }
 
 impl Replica {
-    /// Looks at the next slots behind `after` that earlier starts left. An accepted value is unsettled unless its row shows that its
-    /// ballot or a later one is chosen. There may be millions: nobody waits for them, and none is held in memory that is settled.
+    /// Scans the next slots after a restart, starting at the key `after`. An accepted value is unsettled unless its row
+    /// shows that its ballot or a later one was chosen. There can be millions of slots, so the scan runs in the background
+    /// and keeps only unsettled rows in memory.
     pub(crate) fn look_at_slots(&mut self, turn: &mut Turn<'_>, after: &Bytes) {
         if self.rules.broken(Mutant::AcceptedForgotten) {
             return;
@@ -74,7 +74,7 @@ impl Replica {
             .reader
             .scan(Family::Slot, after, None, &mut |key, value| {
                 if looked == self.batches.scanned_slots {
-                    // The least key behind the last one.
+                    // The next batch starts at this key.
                     last = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
@@ -103,7 +103,7 @@ impl Replica {
 
     fn look_at_slot(&mut self, turn: &Turn<'_>, row: Row, value: &Bytes) -> Result<(), Damaged> {
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
-        // A damaged row costs a refill, not the vote: it stays unsettled.
+        // A damaged row does not stop this node from voting. It stays unsettled until it is repaired.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
         let is_held = self.shards.contains_key(&row.shard());
         if is_held
@@ -116,12 +116,12 @@ impl Replica {
         Ok(())
     }
 
-    /// Looks at rows that have waited long enough.
+    /// Starts the recovery of rows that have been unsettled for long enough.
     pub(crate) fn recover_some(&mut self, turn: &mut Turn<'_>) {
         if !self.votes() {
             return;
         }
-        // What a replica accepted before it became read-only, the voters have taken over.
+        // The voters are responsible for the values that this replica accepted before it became read-only.
         let (me, shards) = (self.me.node, &self.shards);
         let only_reads = |it: &Shard| it.placement.stage().is_none() && !it.voters().contains(me);
         if !self.topology.read_only.is_empty() {
@@ -129,10 +129,10 @@ impl Replica {
             unsettled.retain(|row, _| !shards.get(&row.shard()).is_some_and(only_reads));
         }
         let now = turn.now.monotonic;
-        // Replicas take turns, so that as a rule one of them does the work.
+        // Each replica waits for a different time, so that usually only one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);
         let patience = Duration::from_millis(RECOVERY_AFTER_MS + turn_of);
-        // Rows whose quorum is gone must not take the places of those that can be recovered.
+        // Skip rows without a reachable quorum, so that they do not use up the batch.
         let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
         let mut may_recover = |shard: ShardId| {
             let reached = || self.serves(shard) && self.quorum_reachable(now, shard);
@@ -156,7 +156,7 @@ impl Replica {
                 Ok(_) => {}
                 Err(damage) => {
                     self.meet_damage(turn, damage);
-                    // Once its row is rebuilt it can be recovered.
+                    // Try again later, when the row has been repaired.
                     self.strong.unsettled.accepted(&row, ballot, now);
                     continue;
                 }
@@ -168,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// Proposes what the quorum knows of a row, under a fresh ballot.
+    /// Proposes the quorum's current value of a row again, with a new ballot.
     pub(crate) fn propose_row(&mut self, turn: &mut Turn<'_>, row: Row) {
         let job = self.open_own_read(turn, &row);
         self.enqueue(turn, job, row);
