@@ -116,7 +116,7 @@ impl Access {
     }
 
     /// Whether callers are rejected until the rules are known. A node with a new disk and no certificates rejects no callers.
-    pub(crate) fn are_missed(&self, has_certs: bool) -> bool {
+    pub(crate) fn are_missing(&self, has_certs: bool) -> bool {
         match *self.known.borrow() {
             KnownRules::Nothing => has_certs,
             KnownRules::Missed => true,
@@ -160,7 +160,7 @@ impl Access {
     }
 
     /// Whether the rules are due for confirmation by a majority. Only users with the setting `offline` require this.
-    pub(crate) fn want_confirmation(&self, now: Duration) -> bool {
+    pub(crate) fn needs_confirmation(&self, now: Duration) -> bool {
         let every = self.users().and_then(|it| it.shortest_offline);
         let every = every.map(|offline| CONFIRM_EVERY.min(offline / 10));
         every.is_some_and(|every| self.age(now).is_none_or(|age| age > every))

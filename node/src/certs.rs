@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_is_for_clients_on_this_machine_unless_all_are_accepted() {
+    fn plaintext_is_limited_to_local_clients_unless_set_to_accept() {
         for (from, shown, who) in [
             ("127.0.0.1", Shown::IfAny, Some(Who::Nobody)),
             ("::ffff:127.0.0.1", Shown::IfAny, Some(Who::Nobody)),

@@ -579,7 +579,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_condition_carries_etag_token_and_applied_both_ways() {
+    fn failed_condition_carries_etag_token_and_applied_in_status_and_pipe_error() {
         let mut refusal = Refusal::not_applied(Reason::ConditionFailed, "another version");
         refusal.etag = Bytes::from_static(&[1, 255]);
         refusal.context = Context::of(RegionId(1), Hlc(9));
@@ -626,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn overload_says_when_to_come_back_and_unknown_outcomes_do_not() {
+    fn overload_has_a_retry_delay_and_an_unknown_outcome_does_not() {
         let status = |refusal| Failure::of(ClusterId(7), refusal).into_status(Hlc::ZERO);
         let overloaded = status(Refusal::not_applied(Reason::Overloaded, "full"));
         assert!(
@@ -644,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_unique_and_no_refusal_is_ok() {
+    fn reasons_are_unique_and_never_map_to_code_ok() {
         let mut names: Vec<_> = Reason::ALL.iter().map(|reason| reason.name()).collect();
         names.extend(EDGE_REASONS);
         let count = names.len();
@@ -667,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documents_table_has_every_reason_with_its_code() {
+    fn error_reference_lists_every_reason_with_its_code() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md");
         let text = std::fs::read_to_string(path).unwrap();
         let row = |name: &str| {
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_at_fault_is_in_text_and_details() {
+    fn invalid_field_is_named_in_the_message_and_the_details() {
         let status = Failure::invalid("page_size", "too large").into_status(Hlc::ZERO);
         assert_eq!(status.message(), "page_size: too large");
         let info = status.get_details_error_info().unwrap();

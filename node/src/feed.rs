@@ -89,14 +89,14 @@ impl Feeds {
             let stops = match newest {
                 Some(Ok(tip)) => feed.go_to(tip, &driver).await.err(),
                 other => {
-                    feed.begin_anew(other);
+                    feed.restart(other);
                     None
                 }
             };
             if let Some(why) = stops {
                 // Continuing would read all rows again at each tip. Reject calls for a while, and then let a later call start a new
                 // feed.
-                feed.begin_anew(Some(Err(why)));
+                feed.restart(Some(Err(why)));
                 drop(tips);
                 tokio::time::sleep(FEED_LINGER).await;
                 lock(&self.0).remove(&name);
@@ -112,7 +112,7 @@ impl Feeds {
             }
         }
         let why = "this node is shutting down; send the request to another node";
-        feed.begin_anew(Some(Err(Refusal::not_applied(Reason::ShuttingDown, why))));
+        feed.restart(Some(Err(Refusal::not_applied(Reason::ShuttingDown, why))));
     }
 }
 
@@ -211,7 +211,7 @@ impl Feed {
             let found = tip.find_ends(by)?;
             *ends.write().unwrap_or_else(PoisonError::into_inner) = found;
         }
-        self.begin_anew(Some(Ok(tip)));
+        self.restart(Some(Ok(tip)));
         Ok(())
     }
 
@@ -229,7 +229,7 @@ impl Feed {
         }
     }
 
-    fn begin_anew(&self, tip: NewestTip) {
+    fn restart(&self, tip: NewestTip) {
         let mut state = lock(&self.state);
         state.refusal = tip.clone().and_then(Result::err);
         state.tail.restart(tip.and_then(Result::ok));

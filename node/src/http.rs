@@ -66,7 +66,7 @@ pub(crate) fn routes_with(
     let routes = Router::new()
         .route(
             "/v1/{service}/{call}",
-            post(gateway::call).fallback(hints::no_post),
+            post(gateway::call).fallback(hints::wrong_method),
         )
         .route("/v1/changes/{keyspace}", get(events::follow))
         .route("/v1/rows/{keyspace}/{*key}", get(rows::get))

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_written_as_people_write_it() {
+    fn request_is_parsed_from_readable_json() {
         let given = json!({
             "keyspace": "carts", "key": "ada", "element": {"base64": "/w=="},
             "options": {"level": "strong", "deadline_ms": 7, "epoch": "3",
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn json_errors_name_the_problem() {
         let wrong = |value, says: &str| {
             let why = read(value).unwrap_err();
             assert!(why.contains(says), "{why}");
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_says_all_there_is() {
+    fn reply_includes_fields_with_default_values() {
         let reply = v1::GetReply {
             etag: vec![0xff].into(),
             content: Some(v1::get_reply::Content::Total(-5)),

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn late_rows_come_in_pages_and_damaged_ones_are_counted() {
+    fn late_rows_are_read_in_pages_and_damaged_rows_are_counted() {
         let store = store::open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
         let row = |at: usize| {
             let key = format!("{at:05}");

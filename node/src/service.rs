@@ -127,13 +127,13 @@ impl Edge {
     pub(crate) async fn keep(self: Arc<Edge>) {
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
-            Arc::clone(&self).keep_levels_of_format_1(),
-            Arc::clone(&self).keep_document::<Rules>(),
-            Arc::clone(&self).keep_rules_confirmed(),
-            Arc::clone(&self).keep_audit(),
-            Arc::clone(&self).keep_members(),
+            Arc::clone(&self).poll_levels_of_format_1(),
+            Arc::clone(&self).poll_document::<Rules>(),
+            Arc::clone(&self).confirm_rules_periodically(),
+            Arc::clone(&self).write_audit_periodically(),
+            Arc::clone(&self).run_members(),
             self.watch_consumers(),
-            self.keep_purging(),
+            self.purge_dropped_keyspaces(),
             self.log_lost_keyspaces(),
             self.sweep_subject_keys(),
         );

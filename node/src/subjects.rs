@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_are_equal_in_one_row_and_nowhere_else() {
+    fn equal_values_have_equal_ciphertexts_only_within_one_row() {
         let (own, here) = (key(), ("profiles", &b"town"[..]));
         let stored = own.encrypt(here, b"Lyon");
         assert_eq!(stored.len(), 4 + ADDED_BYTES);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_remembered_for_longer_than_an_erasure_waits() {
+    fn key_cache_expires_keys_within_the_wait_of_an_erasure() {
         crate::mutant::holds_unless(DiskMutant::LeaseIgnored, || {
             let remembered = SubjectKeyCache::default();
             remembered.note(&row(0), Some(&key()), Duration::ZERO);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_remembered_and_room_comes_back() {
+    fn key_cache_is_bounded_and_frees_expired_entries() {
         let (remembered, key, now) = (SubjectKeyCache::default(), key(), Duration::ZERO);
         for number in 0..=SUBJECT_KEYS_MAX {
             remembered.note(&row(number), Some(&key), now);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_key_place_and_bytes_decrypt() {
+    fn decryption_requires_the_same_key_associated_data_and_ciphertext() {
         let cipher = Cipher::new(&fresh_secret());
         let wrapped = cipher.wrap(b"here", b"text");
         assert_eq!(wrapped.len(), NONCE_BYTES + 4 + TAG_BYTES);

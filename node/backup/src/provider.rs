@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_refused_that_is_no_key_another_one_or_everybodys() {
+    fn key_file_is_rejected_if_it_is_malformed_wrong_or_world_readable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let provider = in_file(&path);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_fails_hangs_or_babbles_is_an_error() {
+    fn command_that_fails_hangs_or_prints_too_much_is_an_error() {
         let long = PROVIDER_WITHIN;
         let said = |program: &str, verb, within| {
             run(program.as_ref(), verb, b"in", within).map_err(|it| it.to_string())

@@ -18,9 +18,9 @@ use crate::driver::Caller;
 use crate::limits::{OVERLAP_LEAST, RATE_BURST};
 use crate::settings::Names;
 
-static NAMELESS: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
+static ANONYMOUS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
 
-const SHOW_SOMETHING: &str = "authentication is required; present a certificate (create it with \
+const AUTHENTICATION_ADVICE: &str = "authentication is required; present a certificate (create it with \
      `hansa certs user`, then set HANSA_CERTS and HANSA_USER) or a token (create it with `hansa \
      access token`, then set HANSA_TOKEN)";
 
@@ -115,7 +115,7 @@ impl Users {
                 "the access rules deny this certificate; request a new certificate from an \
                  administrator",
             ),
-            (Some(_), _) if shown.is_overheard => unknown(
+            (Some(_), _) if shown.is_remote_plaintext => unknown(
                 "the token was sent over the network without TLS and may have been exposed; \
                  revoke it, create a new token, and connect with https",
             ),
@@ -182,7 +182,7 @@ impl Access {
             _ => Rights::Refused(Denial::Unknown),
         };
         let (name, beside) = match &shown.who {
-            Who::Anybody | Who::Nobody => (Arc::clone(&NAMELESS), self.node),
+            Who::Anybody | Who::Nobody => (Arc::clone(&ANONYMOUS_NAME), self.node),
             Who::User(label) => (Arc::clone(label), self.node),
             Who::Node(node) => (format!("node:{}", names.node_name(*node)).into(), *node),
         };
@@ -229,7 +229,7 @@ impl Asker {
                 Ok(())
             }
             Rights::Refused(denial) => Err(denial.clone()),
-            _ if *self.name == *ANONYMOUS => Err(Denial::Unauthenticated(SHOW_SOMETHING)),
+            _ if *self.name == *ANONYMOUS => Err(Denial::Unauthenticated(AUTHENTICATION_ADVICE)),
             _ => {
                 let (name, verb, from) = (&self.name, need.verb, names.region_name(self.region));
                 let rows = need
@@ -246,7 +246,7 @@ impl Asker {
     }
 
     /// The smallest overlap that may be reported to the caller, according to its most permissive grant.
-    pub(crate) fn least_group(&self, names: &Names, need: Need<'_>) -> u32 {
+    pub(crate) fn min_overlap(&self, names: &Names, need: Need<'_>) -> u32 {
         let Rights::Of(users, at) = &self.rights else {
             return OVERLAP_LEAST;
         };

@@ -38,7 +38,7 @@ pub(crate) struct Credentials {
     /// The names in the certificate.
     certified: Option<Arc<[String]>>,
     /// Whether the connection is plaintext from another machine, so that others may have read it.
-    pub(super) is_overheard: bool,
+    pub(super) is_remote_plaintext: bool,
     /// The SHA-256 of the token.
     pub(super) token: Option<Arc<str>>,
 }
@@ -56,7 +56,7 @@ impl Credentials {
             connection: Caller::fresh(),
             fingerprint: certificate.and_then(fingerprint).map(Arc::from),
             certified: certificate.map(|it| names_in(&it.into()).into()),
-            is_overheard: false,
+            is_remote_plaintext: false,
             token: None,
         }
     }
@@ -86,7 +86,7 @@ impl Credentials {
     /// The credentials of a plaintext connection.
     pub(crate) fn plain(who: Who, from: IpAddr) -> Credentials {
         Credentials {
-            is_overheard: !from.to_canonical().is_loopback(),
+            is_remote_plaintext: !from.to_canonical().is_loopback(),
             ..Credentials::secured(who, None)
         }
     }

@@ -182,7 +182,12 @@ impl Rules {
     }
 
     /// Whether a caller without a certificate can change the rules at the Unix time `now`, in seconds.
-    pub(crate) fn need_no_root(&self, names: &Names, here: RegionId, now: u64) -> bool {
+    pub(crate) fn can_be_changed_without_certificate(
+        &self,
+        names: &Names,
+        here: RegionId,
+        now: u64,
+    ) -> bool {
         self.users.iter().any(|(name, user)| {
             let is_granted = |from| {
                 self.granting(user, names, from, Need::to(Verb::Access))
@@ -197,7 +202,7 @@ impl Rules {
     #[must_use]
     pub fn has_administrator_without_certificate(&self, names: &Names, now: u64) -> bool {
         let mut regions = names.regions().iter().filter_map(|it| names.region(it));
-        regions.any(|region| self.need_no_root(names, region, now))
+        regions.any(|region| self.can_be_changed_without_certificate(names, region, now))
     }
 
     /// Whether these rules remove at least one token from the `current` rules and change nothing else except the version.

@@ -118,9 +118,9 @@ fn user_region_is_resolved_on_each_request_and_denied_while_unknown() {
 fn user_in_an_unknown_region_does_not_count_as_an_administrator() {
     let text = "roles.r = [{ may = [\"access\"] }]\nusers.anonymous.roles = [\"r\"]";
     let mut rules = read(text).unwrap();
-    assert!(rules.need_no_root(&names(), RegionId(0), 0));
+    assert!(rules.can_be_changed_without_certificate(&names(), RegionId(0), 0));
     rules.users.get_mut(ANONYMOUS).unwrap().region = Some("mars".to_owned());
-    assert!(!rules.need_no_root(&names(), RegionId(0), 0));
+    assert!(!rules.can_be_changed_without_certificate(&names(), RegionId(0), 0));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn rules_change_counts_as_a_revocation_only_if_it_just_removes_tokens() {
 }
 
 #[test]
-fn the_beginning_of_a_prefix_is_beyond_it() {
+fn grant_with_a_prefix_does_not_cover_a_shorter_prefix() {
     holds_unless(DiskMutant::PrefixEndIgnored, || {
         let asker =
             applying(&rules(r#"may = ["read"], prefix = "eu/""#, "")).identify(&user(), at(0));
@@ -166,7 +166,7 @@ fn the_beginning_of_a_prefix_is_beyond_it() {
 }
 
 #[test]
-fn a_token_counts_until_its_end_and_not_when_it_was_overheard() {
+fn token_is_valid_until_it_expires_and_not_over_remote_plaintext() {
     let (mut rules, (token, text)) = (rules(GET, ""), Token::fresh("a_b", 100));
     rules.users.get_mut("a_b").unwrap().tokens.push(token);
     assert!(!rules.to_json().contains(&text));
@@ -183,7 +183,7 @@ fn a_token_counts_until_its_end_and_not_when_it_was_overheard() {
 }
 
 #[test]
-fn a_rate_tells_the_exact_time_to_wait_and_all_connections_share_it() {
+fn rate_limit_reports_the_exact_wait_and_is_shared_by_all_connections() {
     let access = applying(&rules(GET, "rate = 4"));
     let spend = |ms| {
         access
@@ -203,12 +203,12 @@ fn a_rate_tells_the_exact_time_to_wait_and_all_connections_share_it() {
 }
 
 #[test]
-fn offline_counts_from_the_last_confirmation() {
+fn offline_limit_is_measured_from_the_last_confirmation() {
     let access = applying(&rules(GET, r#"offline = "1h""#));
     assert_eq!(gets(&access, &user(), 0), Err(Denial::Unconfirmed));
     access.confirm(at(10).monotonic);
     assert_eq!(
-        [15, 21].map(|it| access.want_confirmation(at(it).monotonic)),
+        [15, 21].map(|it| access.needs_confirmation(at(it).monotonic)),
         [false, true]
     );
     assert_eq!(
@@ -218,7 +218,7 @@ fn offline_counts_from_the_last_confirmation() {
 }
 
 #[test]
-fn rules_never_go_back_and_a_damaged_copy_lets_only_root_in() {
+fn rules_are_never_downgraded_and_a_damaged_copy_admits_only_root() {
     let (dir, anybody) = (
         tempfile::tempdir().unwrap(),
         Credentials::secured(Who::Anybody, None),
@@ -243,7 +243,7 @@ fn rules_never_go_back_and_a_damaged_copy_lets_only_root_in() {
 }
 
 #[test]
-fn what_is_wrong_in_a_file_is_told_by_line() {
+fn rules_file_errors_report_their_line() {
     for (line, why) in [
         (r#"roles.r = [{ may = ["fly"] }]"#, "unknown variant `fly`"),
         (
@@ -318,7 +318,7 @@ fn rules_that_name_a_dropped_keyspace_can_be_stored_again() {
 }
 
 #[test]
-fn every_bound_is_reached_and_not_passed() {
+fn rules_can_reach_each_limit_but_not_exceed_it() {
     let base = rules(GET, "");
     let holds = |(roles, grants, users, tokens)| {
         let (mut rules, mut user) = (base.clone(), base.users["a_b"].clone());

@@ -20,7 +20,7 @@ fn findings(folders: &[&Path]) -> String {
 }
 
 #[test]
-fn every_changed_byte_and_every_missing_line_but_the_last_is_found() {
+fn verify_detects_any_changed_byte_and_any_missing_line_except_the_last() {
     let dir = tempfile::tempdir().unwrap();
     let (folder, path) = (dir.path(), path_of(dir.path(), 1));
     append(folder, AUDIT_FILE_BYTES, "get");
@@ -44,7 +44,7 @@ fn every_changed_byte_and_every_missing_line_but_the_last_is_found() {
 }
 
 #[test]
-fn a_log_that_was_written_anew_is_found_by_its_witness() {
+fn verify_detects_a_rewritten_log_from_the_hash_in_another_log() {
     let [own, forged, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let witness = Event::witness("a", append(own.path(), 0, "erase"));
     Files::new(other.path().to_owned(), "b", 0)
@@ -58,7 +58,7 @@ fn a_log_that_was_written_anew_is_found_by_its_witness() {
 }
 
 #[test]
-fn old_files_go_with_a_line_that_says_so() {
+fn rotation_deletes_old_files_and_logs_the_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path();
     let last = (0..2 * AUDIT_FILES_MAX)
@@ -85,7 +85,7 @@ fn old_files_go_with_a_line_that_says_so() {
 }
 
 #[test]
-fn counts_are_bounded_and_outlive_a_disk_that_fails() {
+fn counts_are_bounded_and_survive_a_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
     let audit = Audit::new(
         dir.path(),
@@ -115,7 +115,7 @@ fn counts_are_bounded_and_outlive_a_disk_that_fails() {
 }
 
 #[test]
-fn a_line_that_is_not_synced_is_not_written() {
+fn append_fails_if_the_line_cannot_be_synced() {
     let dir = tempfile::tempdir().unwrap();
     // `/dev/null` accepts every write but no sync: fsync(2) fails with EINVAL on a special file.
     std::os::unix::fs::symlink("/dev/null", path_of(dir.path(), 1)).unwrap();
@@ -126,6 +126,6 @@ fn a_line_that_is_not_synced_is_not_written() {
 }
 
 #[test]
-fn times_are_as_date_prints_them() {
+fn timestamps_are_formatted_as_rfc_3339() {
     assert_eq!(timestamp(1_000_000_000), "2001-09-09T01:46:40Z");
 }

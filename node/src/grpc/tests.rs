@@ -189,7 +189,7 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
         let peers = Server::builder()
             .add_routes(peer_routes)
             .serve_with_incoming(for_peers);
-        let members = Arc::clone(&kept).keep_members();
+        let members = Arc::clone(&kept).run_members();
         let (clients, peers, (), ()) = tokio::join!(clients, peers, reporter.keep(kept), members);
         clients.and(peers).unwrap();
     });
@@ -357,7 +357,7 @@ async fn counters_and_sets_are_changed_and_read() {
 }
 
 #[tokio::test]
-async fn different_items_are_counted_at_every_level() {
+async fn distinct_items_are_counted_at_every_level() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     for (level, expected) in LEVELS.into_iter().zip([10, 20, 30]) {
@@ -383,7 +383,7 @@ async fn different_items_are_counted_at_every_level() {
 }
 
 #[tokio::test]
-async fn a_value_with_a_time_to_live_says_when_it_ends_and_is_gone_then() {
+async fn value_with_a_time_to_live_reports_its_expiry_and_then_disappears() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let living = |ttl_ms| v1::PutRequest {
@@ -431,7 +431,7 @@ async fn a_value_with_a_time_to_live_says_when_it_ends_and_is_gone_then() {
 }
 
 #[tokio::test]
-async fn compare_and_set_is_strong_and_says_what_it_found() {
+async fn compare_and_set_is_strong_and_reports_the_version_it_found() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let created = swap(b"k", Expect::ExpectAbsent(true), Some(b"one"));
@@ -571,7 +571,7 @@ async fn a_batch_answers_in_order_and_stays_within_one_message() {
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_at_once_and_change_nothing() {
+async fn invalid_requests_are_rejected_at_once_and_change_nothing() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let refuse = |status: Status| {
@@ -663,7 +663,7 @@ async fn bad_requests_are_refused_at_once_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn every_refusal_tells_the_servers_clock() {
+async fn every_error_includes_the_server_clock() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let reply = kv.put(put(b"k", b"v")).await.unwrap().into_inner();
@@ -691,7 +691,7 @@ async fn every_refusal_tells_the_servers_clock() {
 }
 
 #[test]
-fn the_transports_deadline_is_understood() {
+fn grpc_timeout_header_is_parsed() {
     let deadline = |text: &'static str| {
         let mut metadata = tonic::metadata::MetadataMap::new();
         metadata.insert("grpc-timeout", text.parse().unwrap());

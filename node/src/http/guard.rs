@@ -192,7 +192,7 @@ mod tests {
     const JSON: (&str, &str) = ("content-type", "application/json; charset=utf-8");
 
     #[test]
-    fn a_page_is_answered_that_names_the_server_by_its_address() {
+    fn guard_admits_a_browser_request_only_to_an_ip_address_or_localhost() {
         for (host, expected) in [
             ("localhost:9464", 200),
             ("127.0.0.1:9464", 200),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_sent_to_nobody_who_names_the_server() {
+    fn guard_rejects_change_streams_for_an_unknown_host_name() {
         for (host, is_refused) in [("127.0.0.1:9464", false), ("evil.example:9464", true)] {
             let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
             let uri = Uri::from_static("/v1/changes/carts");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn http_2_names_the_server_in_the_address() {
+    fn guard_reads_the_host_from_the_uri_over_http_2() {
         let page = |origin| [("origin", origin), JSON];
         let address = "https://localhost:9464/v1/kv/get";
         assert_eq!(status_at(address, &page("https://localhost:9464")), 200);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_others_and_plain_forms_are_refused() {
+    fn guard_rejects_other_origins_and_plain_forms() {
         let host = ("host", "localhost:9464");
         for origin in ["http://localhost:1", "https://example.com", "null"] {
             assert_eq!(status(&[host, ("origin", origin), JSON]), 403, "{origin}");

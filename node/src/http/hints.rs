@@ -29,7 +29,7 @@ pub(super) async fn nowhere(uri: Uri) -> Response {
 }
 
 /// The error for a call with a method other than POST. The message shows an example request.
-pub(super) async fn no_post(Path((service, call)): Path<(String, String)>) -> Response {
+pub(super) async fn wrong_method(Path((service, call)): Path<(String, String)>) -> Response {
     let row = r#""keyspace": "KEYSPACE", "key": "KEY""#;
     let body = match (&*service, &*call) {
         ("kv", "put") => format!(r#"{{{row}, "value": "VALUE"}}"#),

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn all_calls_are_described_and_nothing_is_missing() {
+    fn openapi_describes_all_calls_and_has_no_dangling_references() {
         let document = document(&Messages::new().unwrap());
         let paths: Vec<_> = document["paths"].as_object().unwrap().keys().collect();
         let calls = [

@@ -182,19 +182,19 @@ async fn conforms(mut way: Way) {
 }
 
 #[tokio::test]
-async fn the_suite_holds_over_http() {
+async fn conformance_suite_passes_over_http() {
     let node = run(TOPOLOGY).await;
     conforms(Way::Http(serve(&node).await)).await;
 }
 
 #[tokio::test]
-async fn the_suite_holds_over_grpc() {
+async fn conformance_suite_passes_over_grpc() {
     let node = run(TOPOLOGY).await;
     conforms(Way::Grpc(Box::new(node.kv().await))).await;
 }
 
 #[tokio::test]
-async fn refusals_have_a_status_and_say_the_same_as_over_grpc() {
+async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     for (path, body, expected, reason) in [
@@ -224,7 +224,7 @@ async fn refusals_have_a_status_and_say_the_same_as_over_grpc() {
 }
 
 #[tokio::test]
-async fn operators_see_the_node_and_people_the_console() {
+async fn gateway_serves_admin_calls_and_the_console() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     for (call, expected) in [
@@ -258,7 +258,7 @@ async fn operators_see_the_node_and_people_the_console() {
 }
 
 #[tokio::test]
-async fn what_people_type_leads_them_on() {
+async fn wrong_paths_and_methods_get_a_redirect_or_a_hint() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     for path in ["/", "/ui/"] {
@@ -310,7 +310,7 @@ async fn events(address: SocketAddr, path: &str, last_id: &str, until: &str) -> 
 }
 
 #[tokio::test]
-async fn events_go_on_behind_the_last_id_and_end_with_a_reason() {
+async fn events_resume_after_the_last_id_and_end_with_a_reason() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     let path = "/v1/changes/profiles?key_prefix=a+%C3%A4&from=rows";

@@ -85,7 +85,7 @@ fn restricted_rows_pass_between_their_regions_only() {
 }
 
 #[test]
-fn nor_do_they_pass_inside_another_message() {
+fn restricted_rows_do_not_leave_inside_a_relayed_message() {
     let relayed = |message| {
         Message::Relayed(Box::new(Envelope {
             cluster: ClusterId(0),
@@ -107,7 +107,7 @@ fn nor_do_they_pass_inside_another_message() {
 }
 
 #[test]
-fn nor_in_the_answer_to_a_forwarded_scan() {
+fn restricted_rows_do_not_leave_in_the_reply_to_a_forwarded_scan() {
     let page = |keyspace| Message::Forwarded {
         id: 1,
         result: Ok(Reply {
@@ -128,7 +128,7 @@ fn nor_in_the_answer_to_a_forwarded_scan() {
 }
 
 #[test]
-fn records_that_must_not_be_here_are_found() {
+fn statement_counts_records_outside_the_allowed_regions() {
     let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
     for row in [row(0), row(1)] {
         let write = |family, key| Write {

@@ -117,7 +117,7 @@ impl Edge {
             Some(target.id)
         );
         self.kv.hot.note(&command);
-        self.same_default(target, &command, options.as_ref())?;
+        self.check_default_unchanged(target, &command, options.as_ref())?;
         let now = self.driver.now();
         let mut options = wire::options(&self.names(), now, options, default_level, within)?;
         if options.is_lowered() {

@@ -130,7 +130,7 @@ fn plan_topology(
         .iter()
         .filter(|it| is_kept(names, it) && !is_kept(&next, it));
     let purged = purged.map(|name| format!("- the data of keyspaces.{name}"));
-    let lost = given_up.iter().filter(|it| is_counted_on(names, **it));
+    let lost = given_up.iter().filter(|it| is_active_member(names, **it));
     let lost = lost.map(|it| format!("- data stored only on nodes.{}", names.node_name(*it)));
     let rate = names.under_way().map(|it| it.max_rate.get());
     let rate = rate.filter(|it| ![0, *it].contains(&request.max_rate));
@@ -155,7 +155,7 @@ fn plan_topology(
 }
 
 /// Whether a node is a member and has not been force-removed.
-fn is_counted_on(names: &Names, node: NodeId) -> bool {
+fn is_active_member(names: &Names, node: NodeId) -> bool {
     names.takes_part(node) && !names.moves().is_some_and(|it| it.gives_up(node))
 }
 
@@ -334,8 +334,8 @@ impl Edge {
             self.driver.now().wall_ms,
             self.reuse(names),
         )?;
-        self.may_decide()?;
-        self.may_give_up(names, &next.given_up)?;
+        self.check_can_configure()?;
+        self.check_force_removal(names, &next.given_up)?;
         self.reject_move_of_lost_keyspace(names, &next.names)?;
         Ok(next)
     }
@@ -372,7 +372,7 @@ impl Edge {
 
     /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node tries, and the first one
     /// succeeds.
-    pub(super) async fn keep_purging(&self) {
+    pub(super) async fn purge_dropped_keyspaces(&self) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
             let due = purge_due(&self.names(), self.driver.now().wall_ms);
@@ -397,7 +397,7 @@ impl Edge {
         &self,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
-        let mut turn = self.turn_to_change().await?;
+        let mut turn = self.lock_for_change().await?;
         let max_rate = NonZeroU64::new(request.max_rate);
         loop {
             let (known, before) = (turn.newest(), self.names());
@@ -420,7 +420,7 @@ impl Edge {
             let now = self.names();
             if now.version() > after
                 && (now.decided(), now.topology()) == (next.decided(), next.topology())
-                && !given_up.iter().any(|it| is_counted_on(&now, *it))
+                && !given_up.iter().any(|it| is_active_member(&now, *it))
                 && now
                     .under_way()
                     .zip(max_rate)
@@ -443,7 +443,7 @@ impl Edge {
     }
 
     /// Rejects the force-removal of a reachable node, which can leave without data loss.
-    fn may_give_up(&self, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<(), Failure> {
+    fn check_force_removal(&self, names: &Names, nodes: &BTreeSet<NodeId>) -> Result<(), Failure> {
         let status = self.driver.status();
         let answers = |node: &&NodeId| {
             **node == self.node
@@ -452,7 +452,7 @@ impl Edge {
                     .iter()
                     .any(|it| it.node == **node && it.reachable)
         };
-        let is_new = |node: &&NodeId| is_counted_on(names, **node);
+        let is_new = |node: &&NodeId| is_active_member(names, **node);
         match nodes.iter().filter(is_new).find(answers) {
             Some(node) => Err(Failure::change_refused(format!(
                 "node `{}` is reachable, so it can leave without data loss; remove it without \
@@ -523,7 +523,7 @@ mod tests {
     use crate::settings::TOPOLOGY_EXAMPLE;
 
     #[test]
-    fn a_dropped_keyspace_is_purged_when_its_time_is_over() {
+    fn dropped_keyspace_is_purged_when_its_retention_ends() {
         let file = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
         let name = &file.topology.keyspaces[1].name;
         let drop = v1::ApplyTopologyRequest {

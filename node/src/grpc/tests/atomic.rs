@@ -81,7 +81,7 @@ async fn rows_of_every_type_change_together() {
 }
 
 #[tokio::test]
-async fn one_change_that_is_refused_refuses_them_all() {
+async fn atomic_write_is_rejected_if_any_change_is_rejected() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let good = ("cash", Put("1".into()));
@@ -162,7 +162,7 @@ async fn a_large_set_is_read_in_pages() {
 }
 
 #[tokio::test]
-async fn a_hundred_changes_of_a_mebibyte_pass() {
+async fn atomic_write_accepts_a_hundred_changes_totalling_a_mebibyte() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let names: Vec<String> = (0..100).map(|n| format!("{n:02}")).collect();

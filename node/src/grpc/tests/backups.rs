@@ -28,7 +28,7 @@ async fn page(admin: &mut AdminClient<Channel>, shard: u32) -> v1::ShardPage {
 }
 
 #[tokio::test]
-async fn what_is_read_shows_what_was_acknowledged_and_goes_into_another_cluster() {
+async fn shard_pages_contain_acknowledged_writes_and_merge_into_another_cluster() {
     let (home, away) = (run(ALONE).await, run(&ALONE.replace("alone", "away")).await);
     let (mut kv, mut there) = (home.kv().await, away.kv().await);
     let mut admin = AdminClient::new(channel(home.clients).await);
@@ -63,7 +63,7 @@ async fn what_is_read_shows_what_was_acknowledged_and_goes_into_another_cluster(
 }
 
 #[tokio::test]
-async fn shards_that_are_none_and_pages_that_no_node_made_are_refused() {
+async fn unknown_shards_and_invalid_pages_are_rejected() {
     let home = run(ALONE).await;
     let mut admin = AdminClient::new(channel(home.clients).await);
     for (keyspace, shard, code) in [

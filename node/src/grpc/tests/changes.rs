@@ -6,7 +6,7 @@ use super::*;
 use crate::limits::CHANGES_CALLS_MAX;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn as_many_calls_as_may_wait_are_all_told_and_one_more_is_refused() {
+async fn waiting_calls_are_all_answered_up_to_the_limit_and_the_next_is_rejected() {
     let node = run(ALONE).await;
     let mut request = v1::ChangesRequest {
         keyspace: "profiles".into(),

@@ -34,7 +34,7 @@ fn foreign(node: &Running, key: &[u8], value: &[u8]) -> v1::MergePageRequest {
 }
 
 #[tokio::test]
-async fn what_lost_is_listed_page_by_page_and_found_by_its_id() {
+async fn conflicts_are_listed_in_pages_and_found_by_id() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let mut admin = AdminClient::new(channel(node.clients).await);

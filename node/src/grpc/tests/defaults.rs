@@ -29,7 +29,7 @@ async fn reached(node: &Running, keyspace: &str) -> Level {
 }
 
 #[tokio::test]
-async fn a_chosen_level_counts_at_once_and_is_taken_back() {
+async fn default_level_takes_effect_at_once_and_can_be_reset() {
     let node = run(ALONE).await;
     let mut admin = admin(&node).await;
     assert_eq!(reached(&node, "profiles").await, Level::Eventual);
@@ -83,7 +83,7 @@ async fn after_all(node: &Running) -> u64 {
 }
 
 #[tokio::test]
-async fn a_repeated_write_without_a_level_is_only_taken_while_the_default_is_the_same() {
+async fn retried_write_without_a_level_is_accepted_only_if_the_default_is_unchanged() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let issued_hlc = after_all(&node).await;
@@ -124,7 +124,7 @@ async fn a_repeated_write_without_a_level_is_only_taken_while_the_default_is_the
 }
 
 #[tokio::test]
-async fn a_drained_node_refuses_clients_and_is_well() {
+async fn drained_node_rejects_clients_and_stays_healthy() {
     let node = run(ALONE).await;
     let (mut admin, mut kv) = (admin(&node).await, node.kv().await);
     let drained = admin.drain(v1::DrainRequest { resume: false }).await;
@@ -147,7 +147,7 @@ async fn a_drained_node_refuses_clients_and_is_well() {
 }
 
 #[tokio::test]
-async fn what_was_chosen_outlives_its_register() {
+async fn default_levels_survive_the_loss_of_their_register() {
     let node = run(ALONE).await;
     let strong = Some(hansa_consistency::request::Level::Strong);
     let known = Chosen::default()

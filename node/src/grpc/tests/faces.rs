@@ -11,7 +11,7 @@ use super::*;
 use crate::service::admin::health;
 
 #[tokio::test]
-async fn health_is_told_by_level() {
+async fn health_is_reported_for_each_level() {
     let node = run(ALONE).await;
     let mut health = HealthClient::new(channel(node.clients).await);
     for name in [
@@ -53,7 +53,7 @@ async fn a_node_without_its_peers_does_not_serve_strong() {
 }
 
 #[tokio::test]
-async fn a_node_with_a_link_makes_something_durable_all_the_time() {
+async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let node = run(crate::settings::TOPOLOGY_EXAMPLE).await;
     let mut driver = node.edge.driver.clone();
     driver.link_up(NodeId(1));
@@ -124,7 +124,7 @@ reflected!(reflection_v1_names_the_services, v1);
 reflected!(reflection_v1alpha_names_the_services, v1alpha);
 
 #[tokio::test]
-async fn admin_tells_status_topology_and_digests() {
+async fn admin_reports_status_topology_and_digests() {
     let node = run(ALONE).await;
     let mut admin = AdminClient::new(channel(node.clients).await);
     let status = admin
@@ -273,7 +273,7 @@ async fn operations_are_counted_by_command_level_and_outcome() {
 }
 
 #[tokio::test]
-async fn a_probe_is_told_the_levels_until_the_node_stops() {
+async fn health_probe_reports_the_levels_until_the_node_stops() {
     let node = run(ALONE).await;
     let check = || crate::metrics::Health::check(&*node.edge);
     assert!(check().unwrap().contains("eventual"));

@@ -15,7 +15,7 @@ fn long(bytes: usize) -> v1::PutRequest {
 }
 
 #[tokio::test]
-async fn a_unary_request_that_is_too_long_gets_the_documented_refusal() {
+async fn oversized_unary_request_gets_the_documented_error() {
     let node = run(ALONE).await;
     for bytes in [MIB + 1, 5 * MIB, 17 * MIB] {
         let mut kv = node.kv().await;
@@ -29,7 +29,7 @@ async fn a_unary_request_that_is_too_long_gets_the_documented_refusal() {
 }
 
 #[tokio::test]
-async fn a_longest_value_passes_both_ways() {
+async fn value_of_the_maximum_size_can_be_written_and_read() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     kv.put(long(MIB)).await.unwrap();
@@ -42,7 +42,7 @@ async fn a_longest_value_passes_both_ways() {
 }
 
 /// Sends valid requests, an oversized request, and another valid request if the stream survives.
-async fn beside_the_innocent(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>) {
+async fn send_oversized_among_valid(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>) {
     let node = run(ALONE).await;
     let (sender, asked) = mpsc::channel(64);
     let replies = node.kv().await.pipe(ReceiverStream::new(asked)).await;
@@ -53,8 +53,8 @@ async fn beside_the_innocent(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>)
         ..v1::PipeRequest::default()
     };
     for id in 1..=20 {
-        let innocent = put(format!("k{id}").as_bytes(), b"v");
-        sender.send(ask(id, innocent)).await.unwrap();
+        let valid = put(format!("k{id}").as_bytes(), b"v");
+        sender.send(ask(id, valid)).await.unwrap();
     }
     sender.send(ask(21, long(bytes))).await.unwrap();
     sender.send(ask(22, put(b"last", b"v"))).await.unwrap();
@@ -77,9 +77,9 @@ fn written(told: &[(u64, Body)]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_pipe_answers_a_value_that_is_too_long_and_goes_on() {
+async fn pipe_rejects_an_oversized_value_and_stays_open() {
     for bytes in [MIB + 1, 5 * MIB] {
-        let (told, end) = beside_the_innocent(bytes).await;
+        let (told, end) = send_oversized_among_valid(bytes).await;
         assert_eq!(end.map(|status| status.to_string()), None);
         let expected: Vec<u64> = (1..=20).chain([22]).collect();
         assert_eq!(written(&told), expected);
@@ -94,8 +94,8 @@ async fn a_pipe_answers_a_value_that_is_too_long_and_goes_on() {
 }
 
 #[tokio::test]
-async fn a_pipe_that_can_not_go_on_answers_the_innocent_first_and_says_why() {
-    let (answered, end) = beside_the_innocent(17 * MIB).await;
+async fn pipe_answers_earlier_requests_before_an_oversized_message_ends_it() {
+    let (answered, end) = send_oversized_among_valid(17 * MIB).await;
     assert_eq!(written(&answered), (1..=20).collect::<Vec<u64>>());
     let status = end.unwrap();
     let expected = (Code::InvalidArgument, "INVALID".to_owned(), "NO".to_owned());
@@ -103,7 +103,7 @@ async fn a_pipe_that_can_not_go_on_answers_the_innocent_first_and_says_why() {
 }
 
 #[tokio::test]
-async fn opaque_bytes_that_can_not_be_ours_are_refused_before_they_travel() {
+async fn oversized_opaque_fields_are_rejected_before_they_are_forwarded() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let etag = swap(b"k", Expect::ExpectEtag(vec![1; 4097].into()), None);

@@ -65,7 +65,7 @@ async fn peer_reports_are_sent_only_to_members_of_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_peer_of_ours_is_greeted_and_heard() {
+async fn link_from_a_member_completes_the_handshake_and_delivers_messages() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let names = &node.edge.names();
     let hello = greeting(names, "eu-central-1", "eu-central");
@@ -85,7 +85,7 @@ async fn a_peer_of_ours_is_greeted_and_heard() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_and_told_why() {
+async fn link_with_a_mismatched_handshake_is_rejected_with_the_reason() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let names = &node.edge.names();
     let changed = |change: fn(&mut v1::PeerHello)| {
@@ -127,7 +127,7 @@ async fn strangers_are_refused_and_told_why() {
 }
 
 #[tokio::test]
-async fn a_message_in_anothers_name_ends_the_link() {
+async fn message_with_another_sender_ends_the_link() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();

@@ -42,7 +42,7 @@ fn empty(id: u64) -> PipeRequest {
 }
 
 #[tokio::test]
-async fn a_pipe_says_hello_then_answers_everything_once() {
+async fn pipe_sends_hello_and_then_answers_each_request_once() {
     let node = run(ALONE).await;
     let (sender, mut replies) = pipe(&node).await;
     let (id, Body::Hello(hello)) = next(&mut replies).await else {
@@ -82,7 +82,7 @@ async fn a_pipe_says_hello_then_answers_everything_once() {
 }
 
 #[tokio::test]
-async fn a_refused_request_leaves_the_stream_alone() {
+async fn rejected_request_does_not_end_the_pipe() {
     let node = run(ALONE).await;
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;
@@ -114,7 +114,7 @@ async fn a_refused_request_leaves_the_stream_alone() {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_the_rules_loses_the_stream() {
+async fn protocol_violation_ends_the_pipe() {
     let node = run(ALONE).await;
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;
@@ -137,7 +137,7 @@ async fn a_client_that_breaks_the_rules_loses_the_stream() {
 }
 
 #[test]
-fn new_rules_count_on_a_pipe_that_is_open() {
+fn new_access_rules_apply_to_an_open_pipe() {
     let is_refused_later = async || {
         let node = run(ALONE).await;
         let (sender, mut replies) = pipe(&node).await;
@@ -166,7 +166,7 @@ fn new_rules_count_on_a_pipe_that_is_open() {
 }
 
 #[tokio::test]
-async fn an_open_request_is_small_and_a_full_pipe_takes_turns() {
+async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     let (node, shown) = (run(ALONE).await, anybody());
     let read = || Ask::Get(get("profiles", b"ada"));
@@ -192,7 +192,7 @@ async fn an_open_request_is_small_and_a_full_pipe_takes_turns() {
 }
 
 #[tokio::test]
-async fn a_pipe_ends_when_its_hello_lacks_a_restriction_and_for_no_other_change() {
+async fn pipe_ends_after_a_new_restriction_but_not_after_other_topology_changes() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let change = |set: &str| {
         let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();

@@ -7,7 +7,7 @@ use crate::service::request::serve::RequestContext;
 use crate::traces::tests::{attribute, collector, spans, traceparent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_context_comes_in_a_header_in_the_options_or_beside_the_body() {
+async fn trace_context_is_read_from_a_header_or_from_the_options() {
     let (address, mut seen) = collector().await;
     let to = |names: &Names| Traces::to(&address, names, NodeId(0)).unwrap();
     let node = run_traced(ALONE, to).await;

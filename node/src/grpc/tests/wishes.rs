@@ -7,7 +7,7 @@ use hansa_proto::v1::Wish;
 use super::*;
 
 /// Two of three regions never answer.
-const FORLORN: &str = r#"
+const ISOLATED: &str = r#"
 cluster_id = "forlorn"
 epoch = 1
 [[regions]]
@@ -63,8 +63,8 @@ fn granted(header: Option<v1::ReplyHeader>) -> (Level, Option<u32>, Vec<String>)
 }
 
 #[tokio::test]
-async fn the_best_wish_that_holds_is_granted_and_named() {
-    let (alone, forlorn) = (run(ALONE).await, run(FORLORN).await);
+async fn read_uses_and_reports_the_best_preference_that_can_be_met() {
+    let (alone, isolated) = (run(ALONE).await, run(ISOLATED).await);
     let wishes = [wish(Level::Strong), bounded(9), wish(Level::Eventual)];
     let mut request = get("profiles", b"k");
     request.options = best_of(&wishes);
@@ -72,7 +72,7 @@ async fn the_best_wish_that_holds_is_granted_and_named() {
     let first = (Level::Strong, Some(0), Vec::new());
     assert_eq!(granted(reply.into_inner().header), first);
 
-    let mut kv = forlorn.kv().await;
+    let mut kv = isolated.kv().await;
     let reply = kv.get(request.clone()).await.unwrap().into_inner();
     let (level, rank, missed) = granted(reply.header);
     assert_eq!((level, rank), (Level::Eventual, Some(2)));
@@ -109,8 +109,8 @@ fn seen_there(node: &Running) -> bytes::Bytes {
 }
 
 #[tokio::test]
-async fn the_next_wish_counts_when_the_time_of_a_better_one_is_up() {
-    let node = run(FORLORN).await;
+async fn read_falls_back_to_the_next_preference_after_a_timeout() {
+    let node = run(ISOLATED).await;
     let patient = Wish {
         within_ms: 50,
         ..wish(Level::Session)
@@ -132,7 +132,7 @@ async fn the_next_wish_counts_when_the_time_of_a_better_one_is_up() {
 }
 
 #[tokio::test]
-async fn reads_and_pages_may_bound_their_staleness_and_writes_may_not() {
+async fn bounded_staleness_is_allowed_for_reads_and_scans_but_not_writes() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let mut request = get("profiles", b"k");
@@ -164,7 +164,7 @@ async fn reads_and_pages_may_bound_their_staleness_and_writes_may_not() {
 }
 
 #[tokio::test]
-async fn wishes_that_make_no_sense_are_refused_with_their_field() {
+async fn invalid_preferences_are_rejected_with_their_field() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let (eventual, strong) = (wish(Level::Eventual), wish(Level::Strong));
@@ -189,7 +189,7 @@ async fn wishes_that_make_no_sense_are_refused_with_their_field() {
 
 #[tokio::test]
 async fn a_read_is_counted_under_the_level_that_it_reached() {
-    let node = run(FORLORN).await;
+    let node = run(ISOLATED).await;
     let mut read = get("profiles", b"key");
     read.options = best_of(&[wish(Level::Strong), wish(Level::Eventual)]);
     node.kv().await.get(read).await.unwrap();

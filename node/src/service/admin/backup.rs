@@ -281,7 +281,7 @@ impl Edge {
         state: State,
     ) -> Result<(), Failure> {
         if self.names().holds_keys(row.shard().keyspace)
-            && !self.takes_key(&row, state.bytes(), deadline).await?
+            && !self.should_merge_key(&row, state.bytes(), deadline).await?
         {
             return Ok(());
         }

@@ -77,7 +77,7 @@ impl Edge {
         let mut left = Vec::new();
         for some in page.conflicts.chunks(SUBJECTS_AT_ONCE) {
             left.extend(
-                try_join_all(some.iter().map(|it| self.in_plain(it.clone())))
+                try_join_all(some.iter().map(|it| self.decrypt_conflict(it.clone())))
                     .await?
                     .into_iter()
                     .flatten(),
@@ -88,7 +88,10 @@ impl Edge {
     }
 
     /// Decrypts the value of a conflict. Returns `None` if its subject was erased.
-    async fn in_plain(&self, mut conflict: v1::Conflict) -> Result<Option<v1::Conflict>, Failure> {
+    async fn decrypt_conflict(
+        &self,
+        mut conflict: v1::Conflict,
+    ) -> Result<Option<v1::Conflict>, Failure> {
         let Some(stored) = conflict.value.take() else {
             return Ok(Some(conflict));
         };

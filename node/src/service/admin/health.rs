@@ -136,7 +136,7 @@ impl metrics::Health for Edge {
         let version = self.access().version().unwrap_or(0) as i64;
         gauges
             .access_version
-            .set(if self.misses_rules() { -1 } else { version });
+            .set(if self.lacks_rules() { -1 } else { version });
         gauges
             .access_age
             .set(self.access().age(now).map_or(-1, |it| it.as_secs() as i64));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn each_level_needs_what_it_promises() {
+    fn health_lists_a_level_only_if_its_requirements_are_met() {
         let all = [Level::Eventual, Level::Session, Level::Strong];
         let of = |standing, disk| levels(&status(standing), &disk, true);
         assert_eq!(of(Standing::Voting, Condition::Serving), all);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_is_silent_when_its_status_grows_old() {
+    fn watchdog_reports_a_driver_whose_status_is_stale() {
         let (begun, first) = (Instant::now(), Arc::new(status(Standing::Voting)));
         let after = |ms| begun + Duration::from_millis(ms);
         let long = STATUS_SILENT_MAX.as_millis() as u64 + 1;

@@ -44,7 +44,7 @@ impl Edge {
             if let Err(cause) = self.clear_page(&mut clear).await {
                 return Err(self.clear_failure(&clear, cause));
             }
-            if self.driver.monotonic() >= pause_at || self.takes_clients().is_err() {
+            if self.driver.monotonic() >= pause_at || self.check_accepts_clients().is_err() {
                 break;
             }
         }

@@ -21,7 +21,7 @@ impl Edge {
 
     /// Rejects a retried write whose first attempt used the default level, unless that level is known for certain. Only the node
     /// that received the first attempt knows the level, and only if its default has not changed since.
-    pub(super) fn same_default(
+    pub(super) fn check_default_unchanged(
         &self,
         target: Target,
         command: &Command,

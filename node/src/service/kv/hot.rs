@@ -146,7 +146,7 @@ mod tests {
     use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
 
     #[test]
-    fn a_hot_key_is_found_among_many_and_cools_down() {
+    fn hot_key_is_found_among_many_keys_and_expires_with_its_window() {
         let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let names = Names::new(&topology).unwrap();
         let began = Instant::now();

@@ -38,7 +38,7 @@ impl Edge {
         let mut least = request.at_least;
         let mut set = |key: &Bytes| {
             let part = parts::part_for(&names, whole, key)?;
-            least = least.max(asker.least_group(&names, Need::to(Verb::Overlap).of(part, key)));
+            least = least.max(asker.min_overlap(&names, Need::to(Verb::Overlap).of(part, key)));
             let first = v1::MembersRequest {
                 keyspace: names.keyspace_name(part).to_owned(),
                 key: key.clone(),
@@ -55,8 +55,8 @@ impl Edge {
         let (mut one, mut other) = (set(&request.key)?, set(&request.other_key)?);
         let mut common = 0;
         loop {
-            self.read_on(&mut one, deadline).await?;
-            self.read_on(&mut other, deadline).await?;
+            self.fill_buffer(&mut one, deadline).await?;
+            self.fill_buffer(&mut other, deadline).await?;
             let Some((a, b)) = one.read.front().zip(other.read.front()) else {
                 break;
             };
@@ -79,7 +79,7 @@ impl Edge {
     }
 
     /// Reads pages until an element is buffered or the set is exhausted.
-    async fn read_on(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
+    async fn fill_buffer(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
         while let Some(mut request) = set.next.take_if(|_| set.read.is_empty()) {
             let left = deadline.checked_sub(self.driver.monotonic());
             let left = left.ok_or_else(changes::late)?;

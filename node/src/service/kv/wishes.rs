@@ -117,7 +117,7 @@ impl Edge {
                 .iter()
                 .position(|lane| !matches!(lane, WishState::Missed(_)));
             let Some(best) = best else {
-                return Err(none_granted(lanes));
+                return Err(no_preference_met(lanes));
             };
             if matches!(lanes[best], WishState::Answered(..)) {
                 return self.granted(options, lanes, best);
@@ -171,7 +171,7 @@ impl Edge {
 }
 
 /// The error of a read that met none of its preferences. It is based on the error of the last and least demanding preference.
-fn none_granted(lanes: Vec<WishState>) -> Failure {
+fn no_preference_met(lanes: Vec<WishState>) -> Failure {
     let failures: Vec<Failure> = lanes
         .into_iter()
         .filter_map(|lane| match lane {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_answers_when_its_farthest_region_does() {
+    fn quorum_time_is_the_round_trip_to_the_farthest_region_of_the_nearest_majority() {
         let ms = Duration::from_millis;
         assert_eq!(nearest([Some(0), Some(150), Some(90)]), Some(ms(90)));
         assert_eq!(nearest([Some(0), Some(150), None]), Some(ms(150)));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_not_hold_is_passed_over() {
+    fn preference_is_skipped_only_if_it_cannot_be_met() {
         let wish = |level, within: Option<u64>| Wish {
             level,
             max_staleness: None,

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_names_every_call_of_the_descriptors_and_no_other() {
+    fn permission_table_lists_exactly_the_calls_in_the_descriptors() {
         let pool = DescriptorPool::decode(hansa_proto::FILE_DESCRIPTOR_SET).unwrap();
         let mut described = BTreeSet::new();
         for service in pool

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_a_batch_is_needed_in_its_own_part() {
+    fn batch_get_needs_permission_for_every_key_in_its_own_part() {
         crate::mutant::holds_unless(DiskMutant::FirstKeyChecked, || {
             let keys = ["fr/1", "de/1"].map(|key| v1::BatchKey {
                 key: key.into(),

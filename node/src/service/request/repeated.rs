@@ -45,7 +45,7 @@ impl Edge {
     ///
     /// The call requires no permission: it reveals only the node's clock, which every error reports too.
     pub(crate) fn new_request_id(&self) -> Result<v1::RequestId, Failure> {
-        self.takes_clients()?;
+        self.check_accepts_clients()?;
         self.check_not_witness(&self.names())?;
         self.check_joined()?;
         Ok(v1::RequestId {
@@ -93,7 +93,7 @@ impl Edge {
         };
         id.attempt = UNSAID;
         id.first_node = names.node_name(node).to_owned();
-        // This is the requested level, or unspecified for the default. `same_default` checks that the default has not changed.
+        // The requested level. If it is unspecified, `check_default_unchanged` verifies the default.
         id.first_level = *level;
         Ok(())
     }

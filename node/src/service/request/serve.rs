@@ -256,8 +256,8 @@ impl Edge {
         let began = Instant::now();
         // Count the request before the check. A concurrent drain then either sees the request, or the request sees the drain.
         let _serving = Serving::begin(&self.requests.serving);
-        let result = match self.takes_clients() {
-            Err(closed) if !self.is_awaited(options) => Err(closed),
+        let result = match self.check_accepts_clients() {
+            Err(closed) if !self.is_retry_of_local_attempt(options) => Err(closed),
             _ if let Err(witness) = self.check_not_witness(&names) => Err(witness),
             _ => request.await,
         };
@@ -291,7 +291,7 @@ impl Edge {
     }
 
     /// Fails if the node is stopping or drained. Checked when a request arrives, and by waiting calls whenever that state changes.
-    pub(in crate::service) fn takes_clients(&self) -> Result<(), Failure> {
+    pub(in crate::service) fn check_accepts_clients(&self) -> Result<(), Failure> {
         let closed = [
             (&self.requests.stopping, "stopping"),
             (&self.requests.drained, "drained"),
@@ -326,7 +326,7 @@ impl Edge {
     }
 
     /// Whether a request is a retry whose first attempt this node received. No other node may know the outcome of that attempt.
-    fn is_awaited(&self, options: Option<&v1::RequestOptions>) -> bool {
+    fn is_retry_of_local_attempt(&self, options: Option<&v1::RequestOptions>) -> bool {
         let id = options.and_then(|it| it.request_id.as_ref());
         id.filter(|id| id.attempt > 0 && is_said(id))
             .is_some_and(|id| id.first_node == self.names().node_name(self.node))

@@ -27,7 +27,7 @@ impl SlowLog {
         if request.took < SLOW_REQUEST {
             return;
         }
-        let Some(unsaid) = self.may_say(Instant::now()) else {
+        let Some(unsaid) = self.try_log(Instant::now()) else {
             return;
         };
         let FinishedRequest {
@@ -53,7 +53,7 @@ impl SlowLog {
 
     /// If a line may be logged now, returns the number of slow requests that were skipped since the last line. Otherwise counts
     /// this request as skipped.
-    fn may_say(&self, now: Instant) -> Option<u64> {
+    fn try_log(&self, now: Instant) -> Option<u64> {
         // The pair stays consistent even if another thread panicked.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, unsaid) = &mut *state;
@@ -71,9 +71,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_a_line_a_second_and_it_says_how_many_had_none() {
+    fn slow_log_writes_one_line_per_second_and_counts_skipped_requests() {
         let (log, begun) = (SlowLog::default(), Instant::now());
-        let said = |after| log.may_say(begun + SLOW_LOG_INTERVAL * after / 4);
+        let said = |after| log.try_log(begun + SLOW_LOG_INTERVAL * after / 4);
         assert_eq!(
             [0, 1, 3, 4, 5].map(said),
             [Some(0), None, None, Some(2), None]

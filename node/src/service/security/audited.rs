@@ -128,7 +128,7 @@ impl Edge {
     }
 
     /// Periodically writes the call counts and the changed facts to the audit log, until the future is dropped.
-    pub(in crate::service) async fn keep_audit(self: Arc<Edge>) {
+    pub(in crate::service) async fn write_audit_periodically(self: Arc<Edge>) {
         let (mut written, mut witnessed) = (Vec::new(), Instant::now());
         while self.security.audit.is_some() {
             let facts = self.facts();
@@ -274,7 +274,7 @@ mod tests {
     use crate::traces::Traces;
 
     #[test]
-    fn a_request_is_counted_once_also_when_its_caller_hangs_up() {
+    fn request_is_counted_once_even_if_its_caller_disconnects() {
         let told = std::cell::RefCell::new(Vec::new());
         let ending = || OutcomeGuard::of(|outcome| told.borrow_mut().push(outcome));
         ending().with(&Ok(()));
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_done_that_the_log_does_not_have() {
+    fn operator_action_does_not_run_if_it_cannot_be_audited() {
         let is_left_undone = async || {
             let (node, no_folder) = (run(ALONE).await, tempfile::NamedTempFile::new().unwrap());
             let names = &node.edge.names();

@@ -39,14 +39,14 @@ pub(crate) trait Document: Clone + Default + Send + Sync + 'static {
     fn take(&self, edge: &Edge) -> io::Result<()>;
 
     /// Whether the node may apply this document after reading it from a single replica.
-    fn is_believed(&self, _: &Edge) -> bool {
+    fn accepts_single_replica_read(&self, _: &Edge) -> bool {
         true
     }
 }
 
 impl Edge {
     /// Polls for a newer version until the future is dropped.
-    pub(in crate::service) async fn keep_document<D: Document>(self: Arc<Edge>) {
+    pub(in crate::service) async fn poll_document<D: Document>(self: Arc<Edge>) {
         let mut ticks = interval(DEFAULT_LEVELS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut last, mut older) = (None, 0);
@@ -66,7 +66,7 @@ impl Edge {
                 }
                 Ok((found, _)) => {
                     older = 0;
-                    if found.is_believed(&self) {
+                    if found.accepts_single_replica_read(&self) {
                         self.take_over(found).await;
                     }
                     Ok(())

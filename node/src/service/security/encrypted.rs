@@ -373,7 +373,7 @@ impl Edge {
 
     /// Whether to merge a subject's key from another cluster. An existing key is never replaced: it is not in any backup, so the
     /// values that it encrypts would be lost.
-    pub(in crate::service) async fn takes_key(
+    pub(in crate::service) async fn should_merge_key(
         &self,
         row: &Row,
         theirs: Option<&Bytes>,

@@ -44,8 +44,8 @@ impl Document for Rules {
     }
 
     /// A replica with a new disk may have no rules or outdated rules. A node without rules to compare must read from a majority.
-    fn is_believed(&self, edge: &Edge) -> bool {
-        self.version > 0 && !edge.misses_rules()
+    fn accepts_single_replica_read(&self, edge: &Edge) -> bool {
+        self.version > 0 && !edge.lacks_rules()
     }
 }
 
@@ -58,20 +58,20 @@ fn reply(rules: &Rules) -> v1::AccessReply {
 
 impl Edge {
     /// Whether the node rejects users because it does not know the access rules.
-    pub(in crate::service) fn misses_rules(&self) -> bool {
+    pub(in crate::service) fn lacks_rules(&self) -> bool {
         self.security
             .access
-            .are_missed(self.security.safeguards.certs.is_some())
+            .are_missing(self.security.safeguards.certs.is_some())
     }
 
     /// Reads the rules from a majority whenever they are missing or need confirmation, until the future is dropped.
-    pub(in crate::service) async fn keep_rules_confirmed(self: Arc<Edge>) {
+    pub(in crate::service) async fn confirm_rules_periodically(self: Arc<Edge>) {
         loop {
-            let is_wanted = self.misses_rules()
+            let is_wanted = self.lacks_rules()
                 || self
                     .security
                     .access
-                    .want_confirmation(self.driver.monotonic());
+                    .needs_confirmation(self.driver.monotonic());
             let failed = is_wanted && self.confirm_rules().await.is_err();
             sleep(if failed {
                 ACCESS_ASKED_EVERY
@@ -90,7 +90,7 @@ impl Edge {
             .document::<Rules>(Level::Strong, wire::budget(0, None)?)
             .await?;
         // All replicas of the register may have lost their disks. A node with newer rules will write them back.
-        if self.misses_rules() && found.version < self.security.heard.newest_rules() {
+        if self.lacks_rules() && found.version < self.security.heard.newest_rules() {
             return Err(Denial::Unknown.into());
         }
         let is_durable = self.take_over(found).await;
@@ -106,7 +106,7 @@ impl Edge {
         self: &Arc<Edge>,
         request: v1::AccessRequest,
     ) -> Result<v1::AccessReply, Failure> {
-        if request.newest || self.misses_rules() {
+        if request.newest || self.lacks_rules() {
             self.confirm_rules().await?;
         }
         Ok(reply(&Rules::known(self)))
@@ -156,7 +156,7 @@ impl Edge {
         }
         let now = self.driver.now().wall_ms / 1000;
         let locks_out = self.security.safeguards.certs.is_none()
-            && !next.need_no_root(&names, self.region(), now);
+            && !next.can_be_changed_without_certificate(&names, self.region(), now);
         // A leaked token is worse than a lockout, which an operator can end by giving one node a certificate.
         if locks_out && !next.only_revokes_tokens_of(current) {
             let why = "without certificates there is no root user, so these rules would lock \
@@ -166,14 +166,14 @@ impl Edge {
             return Err(Failure::invalid("rules", why));
         }
         match current.version {
-            0 => self.all_closed(),
+            0 => self.check_all_nodes_secured(),
             _ => Ok(()),
         }
     }
 
     /// Before the first rules are applied, every node must confirm that it supports rules and has no plaintext connections with
     /// other machines. Any other node would let callers bypass the rules.
-    fn all_closed(&self) -> Result<(), Failure> {
+    fn check_all_nodes_secured(&self) -> Result<(), Failure> {
         let names = self.names();
         let is_closed = |node| match node == self.node {
             true => self.security.safeguards.is_closed,

@@ -104,7 +104,7 @@ impl Edge {
         request: v1::ChangesRequest,
         within: TransportTimeout,
     ) -> Result<v1::ChangesReply, Failure> {
-        let (asked, wanted) = self.changes_wanted(&request, within)?;
+        let (asked, wanted) = self.parse_changes_request(&request, within)?;
         let served = match self.read_here(&asked, wanted.clone()).await {
             // Boxed, so that it does not enlarge the future of every waiting call.
             Err(failure) if is_specific_to_node(&failure) => {
@@ -176,7 +176,7 @@ impl Edge {
                 feed.bell(wanted.key.as_ref()).notified(),
             );
             let closing = self.streams.changes.closing.notified();
-            self.takes_clients()?;
+            self.check_accepts_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
             let (bell, until) = match look {
                 FeedRead::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),

@@ -110,7 +110,7 @@ impl Edge {
             );
             return Err(Failure::invalid("name", message));
         }
-        let place = self.first_place(&spec, from, deadline).await?;
+        let place = self.start_position(&spec, from, deadline).await?;
         let new = Stored::new(
             spec.clone(),
             &place,
@@ -166,7 +166,7 @@ impl Edge {
     }
 
     /// Returns the start position of all slices, after checking that changes can be read from there.
-    async fn first_place(
+    async fn start_position(
         &self,
         spec: &Spec,
         from: Option<&v1::consumers_request::From>,
@@ -220,7 +220,7 @@ impl Edge {
         let spec = self.known_consumer(name, deadline).await?.spec;
         let (did, place) = match action {
             Action::Rewind(true) => {
-                let place = self.first_place(&spec, request.from.as_ref(), deadline);
+                let place = self.start_position(&spec, request.from.as_ref(), deadline);
                 ("rewind_consumer", Some(place.await?))
             }
             Action::Retry(true) if spec.dead_letters.is_empty() => {

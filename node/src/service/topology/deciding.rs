@@ -65,7 +65,7 @@ impl Edge {
     }
 
     /// Waits until the changes that this node received earlier have finished.
-    pub(super) async fn turn_to_change(&self) -> Result<ChangeTurn<'_>, Failure> {
+    pub(super) async fn lock_for_change(&self) -> Result<ChangeTurn<'_>, Failure> {
         let deadline = Instant::now() + APPLY_WITHIN;
         let busy = |_| {
             let message = "this node is busy with other configuration changes; nothing was \
@@ -82,7 +82,7 @@ impl Edge {
     }
 
     /// Fails at once if a configuration change cannot be decided now.
-    pub(super) fn may_decide(&self) -> Result<(), Failure> {
+    pub(super) fn check_can_configure(&self) -> Result<(), Failure> {
         let (status, names) = (self.driver.status(), self.names());
         if status.moves.is_removed || self.is_joining() {
             return Err(Failure::refused(

@@ -34,7 +34,7 @@ impl Edge {
             _ => set(newest),
         };
         let chosen = async {
-            if self.configuration().is_some() || self.may_decide().is_ok() {
+            if self.configuration().is_some() || self.check_can_configure().is_ok() {
                 return self.change_levels(change).await;
             }
             let chosen = self.change_document(change).await?;
@@ -57,10 +57,10 @@ impl Edge {
         self: &Arc<Edge>,
         change: impl Fn(Chosen) -> Result<Chosen, Failure>,
     ) -> Result<Chosen, Failure> {
-        let mut turn = self.turn_to_change().await?;
+        let mut turn = self.lock_for_change().await?;
         loop {
             let known = turn.newest();
-            self.may_decide()?;
+            self.check_can_configure()?;
             let decided = match known.as_deref().and_then(levels_in) {
                 Some(decided) => decided?,
                 None => self.levels_of_format_1().await?,
@@ -111,7 +111,7 @@ impl Edge {
                 None => self.names().topology().nodes().min() == Some(self.node),
             };
             if is_due
-                && self.may_decide().is_ok()
+                && self.check_can_configure().is_ok()
                 && let Err(Failure { message, .. }) = self.change_levels(Ok).await
             {
                 tracing::debug!(

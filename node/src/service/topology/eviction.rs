@@ -78,10 +78,10 @@ impl Edge {
             let status = driver.status();
             status.peers.iter().filter(of_it).all(|it| it.evicted)
         };
-        let mut turn = self.turn_to_change().await?;
+        let mut turn = self.lock_for_change().await?;
         // If another change is decided first, propose the eviction again.
         while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
-            self.may_decide()?;
+            self.check_can_configure()?;
             driver.evict(region);
             turn.version_after(known.version).await?;
         }

@@ -44,14 +44,14 @@ impl Document for Chosen {
 
 impl Edge {
     /// Polls the register until a configuration contains the default levels.
-    pub(in crate::service) async fn keep_levels_of_format_1(self: Arc<Edge>) {
+    pub(in crate::service) async fn poll_levels_of_format_1(self: Arc<Edge>) {
         let mut versions = self.topology.configuration.subscribe();
         let has_them = |it: &Option<Arc<Configuration>>| {
             it.as_ref().is_some_and(|it| !it.default_levels.is_empty())
         };
         let taken_over = async { drop(versions.wait_for(has_them).await) };
         tokio::select! {
-            () = self.keep_document::<Chosen>() => {}
+            () = self.poll_document::<Chosen>() => {}
             () = taken_over => {}
         }
     }

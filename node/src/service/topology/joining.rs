@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_kept_for_who_was_first_while_that_goes_on_telling() {
+    fn join_reserves_a_name_for_the_first_node_while_it_keeps_announcing_itself() {
         let (names, joining, now) = (names(), JoiningNodes::default(), Instant::now());
         let hear = |name: &str, host, at| joining.hear(&names, asking(&request(name, host), at)?);
         let waiting = |at| {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_or_address_is_refused() {
+    fn join_rejects_invalid_names_and_addresses() {
         let long = "h".repeat(ADDRESS_BYTES_MAX);
         for (name, host) in [
             ("", "h"),

@@ -88,7 +88,7 @@ fn rows_in(keyspace: &str, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>
 }
 
 #[test]
-fn rows_come_back_under_the_next_clusters_names() {
+fn page_rows_are_decoded_with_the_keyspace_ids_of_the_target_cluster() {
     let values = [Some(b"value".to_vec()), None, Some(Vec::new())];
     let pages = pages(&*filled(&values)).unwrap();
     let [page] = &pages[..] else {
@@ -115,7 +115,7 @@ fn rows_come_back_under_the_next_clusters_names() {
 }
 
 #[test]
-fn a_page_ends_by_rows_or_bytes_and_an_empty_shard_has_one() {
+fn pages_are_limited_by_rows_and_bytes_and_an_empty_shard_has_one_page() {
     let rows = |values: &[Option<Vec<u8>>]| -> Vec<u32> {
         let pages = pages(&*filled(values)).unwrap();
         pages.iter().map(|page| page.rows).collect()
@@ -130,7 +130,7 @@ fn a_page_ends_by_rows_or_bytes_and_an_empty_shard_has_one() {
 }
 
 #[test]
-fn a_damaged_row_ends_the_shard_and_a_page_that_is_not_taken_too() {
+fn shard_read_stops_at_a_damaged_row_or_when_the_receiver_stops() {
     let store = filled(&[None, None]);
     let key = Row::new(KeyspaceId(0), SHARDS, b"key 0001", b"sort", None).unwrap();
     let damaged = Write {
@@ -153,7 +153,7 @@ fn a_damaged_row_ends_the_shard_and_a_page_that_is_not_taken_too() {
 }
 
 #[test]
-fn an_accepted_write_comes_with_its_ballot_until_the_row_shows_it() {
+fn accepted_write_is_returned_with_its_ballot_until_the_row_includes_it() {
     let ballot = |n| Ballot {
         n,
         origin: Origin {

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_foreign_tokens_are_refused() {
+    fn scan_rejects_damaged_tokens_and_tokens_of_other_scans() {
         let plain = |extent| query(extent, v1::Range::default());
         let position = |index| Position {
             index,

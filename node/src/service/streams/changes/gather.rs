@@ -140,7 +140,7 @@ impl Edge {
                 shares,
             };
             let closing = self.streams.changes.closing.notified();
-            self.takes_clients()?;
+            self.check_accepts_clients()?;
             let outcome = tokio::select! {
                 outcome = timeout_at(wanted.deadline, gathering.page()) => outcome,
                 () = closing => continue,
@@ -193,7 +193,8 @@ impl Edge {
         &self,
         share: v1::PeerChangesRequest,
     ) -> Result<ServedPage, Failure> {
-        let (asked, mut wanted) = self.changes_wanted(&share.request.unwrap_or_default(), None)?;
+        let (asked, mut wanted) =
+            self.parse_changes_request(&share.request.unwrap_or_default(), None)?;
         wanted.is_log = share.log;
         let shards = &mut wanted.filter.shards;
         shards.retain(|it| share.shards.contains(&it.index.into()));

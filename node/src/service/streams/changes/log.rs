@@ -61,7 +61,7 @@ impl Edge {
             }),
             ..v1::ChangesRequest::default()
         };
-        let (asked, mut wanted) = self.changes_wanted(&request, within)?;
+        let (asked, mut wanted) = self.parse_changes_request(&request, within)?;
         if wanted.start.reads_rows() {
             let message =
                 "the cursor is reading the existing rows; use a cursor that ReadLog has returned";

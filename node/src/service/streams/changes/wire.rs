@@ -52,7 +52,7 @@ pub(in crate::service) fn allow_for_waiting(body: &mut Ask) {
 }
 
 impl Edge {
-    pub(super) fn changes_wanted(
+    pub(super) fn parse_changes_request(
         &self,
         request: &v1::ChangesRequest,
         within: TransportTimeout,

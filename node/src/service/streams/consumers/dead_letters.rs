@@ -60,17 +60,25 @@ impl Edge {
     /// succeeded.
     pub(super) async fn write_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
-            let chores = held.until(|_, window| {
-                let chores: Vec<DeadLetterWrite> =
-                    window.chores().take(DEAD_LETTERS_AT_ONCE).collect();
-                Some(chores).filter(|it| !it.is_empty())
+            let letter_writes = held.until(|_, window| {
+                let letter_writes: Vec<DeadLetterWrite> =
+                    window.letter_writes().take(DEAD_LETTERS_AT_ONCE).collect();
+                Some(letter_writes).filter(|it| !it.is_empty())
             });
-            let chores = chores.await;
-            let outcomes = join_all(chores.iter().map(|it| self.carry_out(held, it))).await;
+            let letter_writes = letter_writes.await;
+            let outcomes = join_all(
+                letter_writes
+                    .iter()
+                    .map(|it| self.apply_dead_letter_write(held, it)),
+            )
+            .await;
             let failure = outcomes.iter().find_map(|it| it.as_ref().err());
             held.change(|window| {
-                let done = chores.iter().zip(&outcomes).filter(|it| it.1.is_ok());
-                done.for_each(|(chore, _)| window.finish(chore));
+                let done = letter_writes
+                    .iter()
+                    .zip(&outcomes)
+                    .filter(|it| it.1.is_ok());
+                done.for_each(|(letter_write, _)| window.finish(letter_write));
                 window.read.trouble = failure.map(trouble).unwrap_or_default();
             });
             held.member.send_modify(|it| it.is_busy = true);
@@ -80,7 +88,11 @@ impl Edge {
         }
     }
 
-    async fn carry_out(&self, held: HeldSlice<'_>, chore: &DeadLetterWrite) -> Result<(), Failure> {
+    async fn apply_dead_letter_write(
+        &self,
+        held: HeldSlice<'_>,
+        letter_write: &DeadLetterWrite,
+    ) -> Result<(), Failure> {
         let (keyspace, key) = (held.spec.dead_letters.clone(), held.name.to_owned().into());
         // The topology may have changed since the consumer was created.
         self.check_dead_letters(self.target(&held.spec.keyspace)?.id, &keyspace)?;
@@ -88,11 +100,11 @@ impl Edge {
             level: v1::Level::Strong.into(),
             ..v1::RequestOptions::default()
         });
-        let Some(letter) = &chore.letter else {
+        let Some(letter) = &letter_write.letter else {
             let request = v1::DeleteRequest {
                 keyspace,
                 key,
-                sort: chore.sort.clone().unwrap_or_default(),
+                sort: letter_write.sort.clone().unwrap_or_default(),
                 options,
                 ..v1::DeleteRequest::default()
             };
@@ -101,7 +113,7 @@ impl Edge {
         let request = v1::PutRequest {
             keyspace,
             key,
-            sort: (chore.sort.clone()).unwrap_or_else(|| sort_key(held.slice, letter)),
+            sort: (letter_write.sort.clone()).unwrap_or_else(|| sort_key(held.slice, letter)),
             value: encode(letter).map_err(Failure::internal)?,
             options,
             ttl_ms: DEAD_LETTERS_LIVE.as_millis() as u64,

@@ -158,7 +158,7 @@ fn passes(failure: &Failure) -> bool {
 
 impl Edge {
     /// Runs a task for each member, until the future is dropped.
-    pub(crate) async fn keep_members(self: Arc<Edge>) {
+    pub(crate) async fn run_members(self: Arc<Edge>) {
         let mut tasks = JoinSet::new();
         loop {
             self.streams.members.has_new.notified().await;
@@ -166,7 +166,7 @@ impl Edge {
             for (name, member) in std::mem::take(&mut *lock(&self.streams.members.new)) {
                 let edge = Arc::clone(&self);
                 tasks.spawn(async move {
-                    let outcome = edge.be_member(&name, &member).await;
+                    let outcome = edge.run_member(&name, &member).await;
                     let is_rebalancing = edge.names().under_way().is_some();
                     let outcome = outcome.map_err(|it| for_workers(it, &name.1, is_rebalancing));
                     lock(&edge.streams.members.all).remove(&name);
@@ -180,7 +180,7 @@ impl Edge {
         self.after(Duration::from_millis(DEADLINE_DEFAULT_MS))
     }
 
-    async fn be_member(
+    async fn run_member(
         &self,
         (keyspace, name): &ConsumerKey,
         member: &Member,
@@ -198,9 +198,9 @@ impl Edge {
         });
         try_join_all(first_pages).await?;
         member.send_modify(|it| (it.spec, it.run) = (Some(spec.clone()), run));
-        let slices = (0..spec.slices).map(|it| Box::pin(self.keep_slice(member, name, spec, it)));
+        let slices = (0..spec.slices).map(|it| Box::pin(self.run_slice(member, name, spec, it)));
         let outcome = tokio::select! {
-            outcome = self.keep_lease(name, member, run) => outcome,
+            outcome = self.maintain_lease(name, member, run) => outcome,
             (failure, ..) = select_all(slices) => Err(failure),
         };
         member.send_modify(|it| it.lease_until = Duration::ZERO);
@@ -212,7 +212,7 @@ impl Edge {
     }
 
     /// Saves progress and renews the lease. Returns when workers have stopped pulling or the consumer is rewound.
-    async fn keep_lease(&self, name: &str, member: &Member, run: u64) -> Result<(), Failure> {
+    async fn maintain_lease(&self, name: &str, member: &Member, run: u64) -> Result<(), Failure> {
         let mut members = 1;
         loop {
             match self.save(name, member, run, true).await {
@@ -297,7 +297,7 @@ impl Edge {
     }
 
     /// Runs the tasks of a slice whenever this node holds it. Returns only after a permanent failure.
-    async fn keep_slice(&self, member: &Member, name: &str, spec: &Spec, slice: u32) -> Failure {
+    async fn run_slice(&self, member: &Member, name: &str, spec: &Spec, slice: u32) -> Failure {
         loop {
             let window = until(member, |it| Some(it.windows.get(&slice)?.id)).await;
             let held = HeldSlice {

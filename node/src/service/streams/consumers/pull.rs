@@ -121,7 +121,7 @@ impl Edge {
     ) -> Result<v1::PullReply, Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
-        let wanted = self.pull_wanted(&request, within)?;
+        let wanted = self.parse_pull_request(&request, within)?;
         let name = (request.keyspace, request.consumer);
         loop {
             let pulling = Pulling::begin(self, self.streams.members.of(&name), wanted.id);
@@ -148,7 +148,7 @@ impl Edge {
         }
     }
 
-    fn pull_wanted(
+    fn parse_pull_request(
         &self,
         request: &v1::PullRequest,
         within: TransportTimeout,
@@ -186,7 +186,7 @@ impl Edge {
         let mut news = member.subscribe();
         loop {
             let closing = self.streams.changes.closing.notified();
-            self.takes_clients()?;
+            self.check_accepts_clients()?;
             let (now, mut deliveries) = (self.driver.monotonic(), Vec::new());
             news.mark_unchanged();
             member.send_if_modified(|state| {

@@ -61,7 +61,7 @@ fn pull(window: &mut Window, now: Duration) -> Vec<(Handle, u64)> {
 }
 
 /// Whether every change ends up done or as a dead letter, and never before an earlier change of its key.
-fn nothing_is_left_out_or_overtaken(seed: u64) -> bool {
+fn all_changes_finish_in_key_order(seed: u64) -> bool {
     const ALL: u64 = 90;
     let (mut random, mut saved) = (StdRng::seed_from_u64(seed), window(None).progress());
     let (mut window, mut ended) = (Window::new(0, saved.clone(), Some(3)), BTreeSet::new());
@@ -80,9 +80,9 @@ fn nothing_is_left_out_or_overtaken(seed: u64) -> bool {
                 _ => {}
             }
         }
-        for chore in window.chores().collect::<Vec<_>>() {
+        for letter_write in window.letter_writes().collect::<Vec<_>>() {
             ended.extend(
-                chore
+                letter_write
                     .letter
                     .as_ref()
                     .unwrap()
@@ -90,7 +90,7 @@ fn nothing_is_left_out_or_overtaken(seed: u64) -> bool {
                     .as_ref()
                     .map(|it| it.hlc),
             );
-            window.finish(&chore);
+            window.finish(&letter_write);
         }
         match random.random_range(0..40) {
             0..10 => saved = window.progress(),
@@ -102,14 +102,14 @@ fn nothing_is_left_out_or_overtaken(seed: u64) -> bool {
 }
 
 #[test]
-fn every_change_is_done_or_dead_in_the_order_of_its_key_whoever_fails() {
+fn changes_finish_in_key_order_despite_worker_and_member_failures() {
     for mutant in [DiskMutant::SavedBeforeDone, DiskMutant::KeyOvertaken] {
-        holds_unless(mutant, || (0..30).all(nothing_is_left_out_or_overtaken));
+        holds_unless(mutant, || (0..30).all(all_changes_finish_in_key_order));
     }
 }
 
 #[test]
-fn pauses_double_up_to_five_minutes_and_other_keys_go_on() {
+fn retry_pauses_double_up_to_five_minutes_and_do_not_block_other_keys() {
     let (mut window, mut now, mut pauses) = (window(None), Duration::ZERO, Vec::new());
     window.add_page(page(0..6), None);
     while pauses.len() < 11 {
@@ -131,7 +131,7 @@ fn pauses_double_up_to_five_minutes_and_other_keys_go_on() {
 }
 
 #[test]
-fn an_answer_may_be_repeated_and_a_late_one_is_lost() {
+fn acknowledgement_can_be_repeated_and_a_late_one_is_reported_as_lost() {
     let mut window = window(None);
     window.add_page(page(0..2), None);
     let first = pull(&mut window, Duration::ZERO);
@@ -146,7 +146,7 @@ fn an_answer_may_be_repeated_and_a_late_one_is_lost() {
 }
 
 #[test]
-fn members_come_to_even_shares_and_take_over_when_a_lease_ends() {
+fn members_balance_their_slices_and_take_over_when_a_lease_expires() {
     let (mut stored, lease_ms) = (stored(8), CONSUMER_LEASE.as_millis() as u64);
     let mut rounds = |members: &[&str], now_ms| {
         for member in members.iter().cycle().take(3 * members.len()) {
@@ -172,11 +172,14 @@ fn members_come_to_even_shares_and_take_over_when_a_lease_ends() {
     let mut progress = stored.slices[0].progress.clone();
     progress.dead = 1;
     stored.save("b", 0, progress, false);
-    assert_eq!(stored.slices[0].progress.dead, 0, "by who has lost it");
+    assert_eq!(
+        stored.slices[0].progress.dead, 0,
+        "a former holder cannot save progress"
+    );
 }
 
 #[test]
-fn what_was_stored_in_format_1_is_read() {
+fn consumer_state_in_format_1_is_readable() {
     let text = r#"{"format":1,"spec":{"keyspace":"orders","key_prefix":[101],"without_parts":false,"current_only":true,"level":1,
         "slices":1,"tries":12,"dead_letters":"dead"},"run":5,"retries":0,"members":{"eu-1":9000},"slices":[{"holder":"eu-1",
         "progress":{"place":{"cursor":"AQ"},"done_ms":8000,"failing":0,"dead":2,"retried":0,"trouble":""}}]}"#;

@@ -294,7 +294,7 @@ impl Window {
     }
 
     /// The dead letters that must be written or deleted.
-    pub(crate) fn chores(&self) -> impl Iterator<Item = DeadLetterWrite> {
+    pub(crate) fn letter_writes(&self) -> impl Iterator<Item = DeadLetterWrite> {
         self.turns.iter().filter_map(|(number, turn)| {
             let why = match turn {
                 DeliveryState::Dead(why) => Some(why),
@@ -319,9 +319,9 @@ impl Window {
     }
 
     /// Records that a dead letter was written or deleted.
-    pub(crate) fn finish(&mut self, chore: &DeadLetterWrite) {
-        self.read.dead += u64::from(chore.letter.is_some());
-        self.close(chore.number);
+    pub(crate) fn finish(&mut self, letter_write: &DeadLetterWrite) {
+        self.read.dead += u64::from(letter_write.letter.is_some());
+        self.close(letter_write.number);
     }
 
     /// Removes the oldest change of a key, and the followers after it that are already done.

@@ -32,7 +32,7 @@ fn window_of_one_key(count: u64, tries: Option<u32>) -> Window {
 }
 
 #[test]
-fn failed_change_is_retried_alone_and_its_followers_come_again() {
+fn failed_change_is_retried_alone_and_its_followers_are_redelivered() {
     let mut window = window_of_one_key(4, None);
     let first = pull_with_followers(&mut window, Duration::ZERO, 9);
     assert_eq!(numbers(&first), [0, 1, 2, 3]);
@@ -63,7 +63,7 @@ fn only_the_head_uses_a_try_when_a_pull_is_not_acknowledged() {
     let mut window = window_of_one_key(3, Some(1));
     pull_with_followers(&mut window, Duration::ZERO, 9);
     assert!(window.expire(10 * SECOND));
-    let dead: Vec<_> = window.chores().collect();
+    let dead: Vec<_> = window.letter_writes().collect();
     assert_eq!(dead.len(), 1);
     window.finish(&dead[0]);
     let again = pull_with_followers(&mut window, 10 * SECOND, 9);

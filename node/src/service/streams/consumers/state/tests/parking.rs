@@ -165,6 +165,9 @@ fn released_delivery_does_not_use_a_try() {
     assert!(window.is_out());
     window.release_pull(42);
     assert!(!window.expire(10 * SECOND));
-    assert_eq!((window.chores().count(), window.progress().failing), (0, 0));
+    assert_eq!(
+        (window.letter_writes().count(), window.progress().failing),
+        (0, 0)
+    );
     assert_eq!(window.hand_out(1, 0, 20 * SECOND).unwrap().attempt, 1);
 }
