@@ -1,4 +1,4 @@
-//! Generates and checks the tables at the end of `docs/internals/mutants.md`. They list each mutant (a deliberate bug
+//! Generates and checks the tables in `consistency/tests/mutants.md`. They list each mutant (a deliberate bug
 //! that disables one protocol rule) and the tests that detect it.
 //!
 //! The tables are derived from the source text, because most of those tests are compiled only in builds that enable
@@ -12,7 +12,7 @@ use super::scripts;
 use super::tree::Tree;
 use super::violation::Violation;
 
-const PAGE: &str = "docs/internals/mutants.md";
+const PAGE: &str = "consistency/tests/mutants.md";
 
 /// Where the tables begin; they are the rest of the page.
 const BEGIN: &str = "## Rules of the core\n";

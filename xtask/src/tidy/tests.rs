@@ -676,7 +676,7 @@ fn links_lead_somewhere() {
 fn tables_of_mutants_are_renewed_from_the_code() {
     let planted = [
         (
-            "docs/internals/mutants.md",
+            "consistency/tests/mutants.md",
             "# Mutants\n\n## Rules of the core\n\nOld.\n",
         ),
         (
@@ -704,13 +704,13 @@ fn tables_of_mutants_are_renewed_from_the_code() {
     let (folder, tree) = plant(&planted);
     assert_eq!(
         short(mutants::check(&tree)),
-        ["docs/internals/mutants.md:5: mutants"]
+        ["consistency/tests/mutants.md:5: mutants"]
     );
     mutants::renew(folder.path(), &tree).expect("the page has a place");
     let tree = Tree::read(folder.path()).expect("the tree is readable");
     assert_eq!(short(mutants::check(&tree)), [""; 0]);
     let page = &tree
-        .file("docs/internals/mutants.md")
+        .file("consistency/tests/mutants.md")
         .expect("the page")
         .text;
     assert!(page.starts_with("# Mutants\n\n## Rules of the core\n\n| mutant |"));
@@ -734,7 +734,7 @@ fn tables_of_mutants_are_renewed_from_the_code() {
         "{told:?}"
     );
     let otherwise = with("//! None.\n");
-    assert_eq!(otherwise, ["docs/internals/mutants.md:1: mutants"]);
+    assert_eq!(otherwise, ["consistency/tests/mutants.md:1: mutants"]);
 }
 
 #[test]
