@@ -335,7 +335,7 @@ impl Replica {
 
     /// Advances the clock to the newest timestamp that a session has seen. The session's next writes then get later
     /// timestamps, and the values that it saw as expired stay expired.
-    fn take_up(&mut self, newest: Hlc) -> Result<(), Refusal> {
+    fn advance_clock(&mut self, newest: Hlc) -> Result<(), Refusal> {
         let known = self.clock.adopt(newest);
         known.map_err(|_| {
             Refusal::not_applied(

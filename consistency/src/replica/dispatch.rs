@@ -158,7 +158,7 @@ impl Replica {
         self.tally.count_later(turn.moved());
         // The first step always writes, so a node that peers have heard from can have an empty store only after a data loss.
         let begins = self.store_sequence == 0;
-        if (turn.has_written() || turn.has_said() || begins || self.sessions.listens())
+        if (turn.has_written() || turn.has_effects() || begins || self.sessions.listens())
             && let Some((bound, urgent)) = self.clock.reserve()
         {
             turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
@@ -222,7 +222,7 @@ impl Replica {
         if !self.hear_version(turn, &envelope) {
             return;
         }
-        self.hand_on(turn, &envelope);
+        self.relay_to_neighbours(turn, &envelope);
         self.on_message(turn, from, hlc, envelope.message);
     }
 
@@ -231,7 +231,7 @@ impl Replica {
             Message::Heartbeat(heartbeat) => self.on_heartbeat(turn, from, hlc, &heartbeat),
             Message::Append(append) => self.on_append(turn, from, append),
             Message::Committed { .. } | Message::Acknowledge { .. } => {
-                self.on_word_of_log(turn, from, &message);
+                self.on_log_progress(turn, from, &message);
             }
             Message::ExchangeRequest { digests } => self.on_exchange_request(turn, from, &digests),
             Message::ExchangeReply { vectors } => self.on_exchange_reply(turn, from, vectors),
@@ -271,7 +271,7 @@ impl Replica {
             Message::Collected(answer) => self.on_collected(turn, from, answer),
             Message::Readmit(ask) => self.on_readmit(turn, from, ask),
             Message::Handover(page) => self.on_handover(turn, from, page),
-            Message::Relayed(envelope) if self.is_relayed_rightly(&envelope) => {
+            Message::Relayed(envelope) if self.is_valid_relayed_message(&envelope) => {
                 turn.note(Note::Relayed);
                 self.on_received(turn, *envelope);
             }
@@ -313,7 +313,7 @@ impl Replica {
             Timer::Chain => self.look_after_chain(turn),
             Timer::Move => self.on_move_timer(turn),
             Timer::Repair => self.on_repair_timer(turn),
-            Timer::Slots(from) => self.look_at_slots(turn, &from),
+            Timer::Slots(from) => self.scan_unsettled_slots(turn, &from),
         }
         self.process_internal_events(turn);
     }
@@ -321,10 +321,10 @@ impl Replica {
     fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
         self.ask_overdue(turn);
         self.come_back(turn);
-        self.recover_some(turn);
+        self.recover_due_rows(turn);
         self.spread_shares(turn);
         self.shorten_conflict_log(turn);
-        self.drop_some(turn);
+        self.truncate_next_logs(turn);
         self.shorten_history(turn);
         self.look_after_repairs(turn);
         self.look_after_chain(turn);
@@ -348,7 +348,7 @@ impl Replica {
                 InternalEvent::Committed(shard) => self.wake_sessions(turn, shard),
                 InternalEvent::Progressed(shard) => {
                     self.wake_sessions(turn, shard);
-                    self.serve_takers(turn, Some(shard));
+                    self.resume_share_waiters(turn, Some(shard));
                 }
                 InternalEvent::ClosedFurther => self.wake_all_sessions(turn),
                 InternalEvent::Ready(id) => self.serve(turn, id),

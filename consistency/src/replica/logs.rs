@@ -112,7 +112,7 @@ pub(super) struct Logs {
     uncommitted: Uncommitted,
     weight: truncation::LogUsage,
     history: history::History,
-    relays_shunned_until: Duration,
+    relays_avoided_until: Duration,
 }
 
 impl Logs {

@@ -24,7 +24,7 @@ use super::trips::Trips;
 const SERVED_KEPT: usize = 4096;
 
 /// The time after which an unanswered pull may be repeated.
-const PULL_PATIENCE: Duration = Duration::from_secs(2);
+const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of heartbeats whose sending time is remembered, to measure round trips from their echoes.
 const PINGS_KEPT: usize = 256;
@@ -188,7 +188,7 @@ pub(crate) struct Peer {
     /// The number of consecutive delegations through this peer that have timed out.
     pub(crate) missed: u8,
     /// The time until which no batch is delegated to the peer.
-    pub(crate) shunned_until: Duration,
+    pub(crate) avoided_until: Duration,
     /// When one of the two nodes last rejected the other's clock.
     pub(crate) clock_disputed_at: Option<Duration>,
     pub(crate) exchange_at: Duration,
@@ -255,7 +255,7 @@ impl Peer {
             known: PeerClosedTimestamp::default(),
             behind: BTreeMap::new(),
             missed: 0,
-            shunned_until: Duration::ZERO,
+            avoided_until: Duration::ZERO,
             clock_disputed_at: None,
             exchange_at: Duration::ZERO,
             digests: [0; EXCHANGE_GROUPS],
@@ -284,7 +284,7 @@ impl Peer {
         self.missed = self.missed.saturating_add(1);
         let shunned = self.missed >= DELEGATE_MISSES_MAX;
         if shunned {
-            self.shunned_until = now + Duration::from_millis(DELEGATE_SHUNNED_MS);
+            self.avoided_until = now + Duration::from_millis(DELEGATE_SHUNNED_MS);
         }
         shunned
     }
@@ -292,7 +292,7 @@ impl Peer {
     /// Records that the peer answered a delegation, even if the answer was late.
     pub(crate) fn answers(&mut self) {
         self.missed = 0;
-        self.shunned_until = Duration::ZERO;
+        self.avoided_until = Duration::ZERO;
     }
 
     /// Records a forwarded request, and returns whether it is new. A request that is older than all remembered ones counts as a duplicate.
@@ -316,7 +316,7 @@ impl Peer {
         self.votes = false;
         self.served.clear();
         self.is_stopping = false;
-        self.forget_conversation();
+        self.reset_connection_state();
     }
 
     /// The start numbers and store sequences that this node has seen from the peer.
@@ -549,7 +549,7 @@ impl Peer {
     }
 
     /// Resets the state that depends on the peer's memory, after the peer has restarted or reconnected.
-    pub(crate) fn forget_conversation(&mut self) {
+    pub(crate) fn reset_connection_state(&mut self) {
         self.last_ping = None;
         self.forget_echo();
         self.takes_more = false;
@@ -573,7 +573,7 @@ impl Peer {
     /// other peers are tried before an unresponsive peer is asked again.
     pub(crate) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
         let pulls = self.pulls.iter().filter(move |(_, pull)| {
-            pull.purpose == PullPurpose::Repair && now < pull.since + PULL_PATIENCE / 2
+            pull.purpose == PullPurpose::Repair && now < pull.since + PULL_TIMEOUT / 2
         });
         pulls.map(|(shard, _)| *shard)
     }
@@ -591,8 +591,7 @@ impl Peer {
     }
 
     fn may_pull(&mut self, now: Duration, purpose: PullPurpose) -> bool {
-        self.pulls
-            .retain(|_, pull| now < pull.since + PULL_PATIENCE);
+        self.pulls.retain(|_, pull| now < pull.since + PULL_TIMEOUT);
         let same = self.pulls.values().filter(|it| it.purpose == purpose);
         let same = same.count();
         same < match purpose {
@@ -666,7 +665,7 @@ mod tests {
     use crate::key::KeyspaceId;
 
     #[test]
-    fn a_peer_that_echoes_an_older_heartbeat_is_told_what_changed_since_that_one() {
+    fn echo_of_an_older_heartbeat_moves_the_baseline_back() {
         let (mut peer, now) = (Peer::new(RegionId(0), Vec::new()), Duration::ZERO);
         for ping in [1, 2] {
             peer.sent_ping(ping, None, now);
@@ -677,7 +676,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_echo_of_a_whole_heartbeat_proves_that_all_logs_were_stated() {
+    fn echo_of_a_partial_heartbeat_does_not_confirm_all_logs() {
         let mark = |index| {
             let keyspace = KeyspaceId(0);
             (0, ShardId { keyspace, index })
@@ -686,14 +685,18 @@ mod tests {
         stated.sent_part(4, mark(7));
         stated.sent_part(5, mark(8));
         stated.echoed(3);
-        assert_eq!(stated.upto, since(0), "it was sent before");
+        assert_eq!(
+            stated.upto,
+            since(0),
+            "heartbeat 3 precedes the partial ones"
+        );
         stated.echoed(5);
-        assert_eq!(stated.upto, mark(7), "both stated at least that");
+        assert_eq!(stated.upto, mark(7), "both heartbeats reached this cursor");
         stated.sent_part(6, mark(9));
         // The connection breaks, and the echo arrives on the next connection.
         stated.forget();
         stated.echoed(6);
-        assert_eq!(stated.upto, since(0), "it stated a part only");
+        assert_eq!(stated.upto, since(0), "heartbeat 6 was partial");
         stated.echoed(7);
         assert_eq!(stated.upto, since(7));
     }

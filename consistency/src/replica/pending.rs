@@ -138,7 +138,7 @@ impl Replica {
                         // The answers to a proven strong read were durable when they left their acceptors.
                         let is_proven = job.entry.is_none()
                             && reply.receipt.path == Some(crate::request::Path::Proven);
-                        !(local_read || is_proven) || turn.showed_own()
+                        !(local_read || is_proven) || turn.has_read_own_writes()
                     }
                     Err(_) => job.stage == JobStage::Begun,
                 };

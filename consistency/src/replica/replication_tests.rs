@@ -414,7 +414,7 @@ fn ahead(rows: &[Row], node: u16) -> Message {
 // --- exchange
 
 #[test]
-fn every_shard_has_its_turn_in_an_exchange() {
+fn repeated_exchanges_cover_every_shard() {
     let mut bench = Fixture::new(1, 1, 1500);
     let written = rows(1500, 1200);
     for row in &written {
@@ -436,7 +436,7 @@ fn every_shard_has_its_turn_in_an_exchange() {
 }
 
 #[test]
-fn catching_up_goes_on_when_an_answer_comes() {
+fn catch_up_starts_the_next_pull_after_each_reply() {
     let mut bench = Fixture::new(1, 1, 64);
     let behind = rows(64, 40);
     bench.receive(1, ahead(&behind, 1));
@@ -453,7 +453,7 @@ fn catching_up_goes_on_when_an_answer_comes() {
 }
 
 #[test]
-fn a_session_asks_at_once_though_much_is_being_pulled() {
+fn session_pull_does_not_wait_for_anti_entropy_pulls() {
     let mut bench = Fixture::new(1, 1, 64);
     let rows = rows(64, 41);
     bench.receive(1, ahead(&rows[..40], 1));
@@ -464,7 +464,7 @@ fn a_session_asks_at_once_though_much_is_being_pulled() {
 }
 
 #[test]
-fn what_one_peer_is_asked_for_another_is_asked_for_only_afterwards() {
+fn shard_is_pulled_from_one_peer_at_a_time() {
     let mut bench = Fixture::new(3, 3, 2);
     let rows = rows(2, 2);
     bench.receive(1, ahead(&rows, 1));
@@ -483,7 +483,7 @@ fn what_one_peer_is_asked_for_another_is_asked_for_only_afterwards() {
 }
 
 #[test]
-fn a_peer_that_answers_one_after_the_other_keeps_its_turn() {
+fn pull_reply_extends_the_timeout_of_later_pulls_only() {
     let mut bench = Fixture::new(3, 3, 3);
     let rows = rows(3, 3);
     bench.receive(1, ahead(&rows, 1));
@@ -499,7 +499,7 @@ fn a_peer_that_answers_one_after_the_other_keeps_its_turn() {
 }
 
 #[test]
-fn more_is_pulled_only_after_progress() {
+fn pull_continues_only_after_progress() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.receive(1, ahead(std::slice::from_ref(&row), 1));
@@ -511,7 +511,7 @@ fn more_is_pulled_only_after_progress() {
 }
 
 #[test]
-fn what_was_pulled_has_its_closed_timestamp_behind_it() {
+fn last_pull_reply_is_followed_by_a_heartbeat() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.put(&row, 1);
@@ -533,7 +533,7 @@ fn what_was_pulled_has_its_closed_timestamp_behind_it() {
 }
 
 #[test]
-fn a_pulled_run_applies_no_further_than_it_reaches() {
+fn pulled_run_does_not_apply_later_logged_entries() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let append = Append {
@@ -555,7 +555,7 @@ fn a_pulled_run_applies_no_further_than_it_reaches() {
 // --- the local log
 
 #[test]
-fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
+fn forwarded_closed_timestamp_is_adopted_only_after_its_entries_arrive() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     let hlc = Hlc::from_ms(WALL_MS - 1000);
@@ -579,7 +579,7 @@ fn a_statement_counts_only_when_the_entries_it_speaks_of_are_here() {
 }
 
 #[test]
-fn a_store_that_came_back_shorter_takes_back_nothing_that_was_stated() {
+fn announced_log_positions_survive_a_data_loss_at_the_peer() {
     let mut bench = Fixture::new(1, 1, 1);
     let shard = row(1, 0).shard();
     for (lost, seq) in [(false, 5), (true, 0)] {
@@ -595,7 +595,7 @@ fn a_store_that_came_back_shorter_takes_back_nothing_that_was_stated() {
 }
 
 #[test]
-fn a_write_nobody_waits_for_any_more_leaves_nothing_behind() {
+fn cancelled_and_expired_writes_leave_no_pending_reply() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     let put = |bench: &mut Fixture| {
@@ -612,7 +612,7 @@ fn a_write_nobody_waits_for_any_more_leaves_nothing_behind() {
 }
 
 #[test]
-fn neighbours_get_each_entry_once_in_bounded_pieces() {
+fn neighbours_get_each_entry_once_in_bounded_chunks() {
     let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
     let row = row(1, 0);
@@ -643,7 +643,7 @@ fn neighbours_get_each_entry_once_in_bounded_pieces() {
 }
 
 #[test]
-fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
+fn push_is_repeated_from_the_first_unacknowledged_entry() {
     let mut bench = Fixture::new(3, 3, 1);
     bench.confirm_store(1);
     let row = row(1, 0);
@@ -654,18 +654,18 @@ fn a_gap_at_a_neighbour_is_filled_from_where_it_begins() {
     let (shard, origin, seq) = (row.shard(), bench.own_origin(), 1);
     let acknowledge = acknowledgement(shard, origin, seq);
     bench.receive(1, acknowledge.clone());
-    assert!(bench.appends_to(1).is_empty(), "the rest is under way");
+    assert!(bench.appends_to(1).is_empty(), "the rest is in flight");
     bench.now.monotonic += Duration::from_millis(PUSH_AGAIN_MS);
     bench.receive(1, acknowledge.clone());
     let again = bench.appends_to(1);
     assert_eq!(again.len(), 1);
     assert_eq!((again[0].run.first, again[0].run.entries.len()), (2, 2));
     bench.receive(1, acknowledge);
-    assert!(bench.appends_to(1).is_empty(), "not again at once");
+    assert!(bench.appends_to(1).is_empty(), "no immediate resend");
 }
 
 #[test]
-fn own_entries_that_others_hold_as_committed_wait_no_longer() {
+fn pending_write_completes_when_a_peer_returns_its_entry_as_committed() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let id = bench.put(&row, 1);
@@ -683,7 +683,7 @@ fn own_entries_that_others_hold_as_committed_wait_no_longer() {
 }
 
 #[test]
-fn what_a_push_leaves_out_it_does_not_claim() {
+fn oversized_push_does_not_claim_the_omitted_entries() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     for _ in 0..100 {
@@ -706,11 +706,11 @@ fn what_a_push_leaves_out_it_does_not_claim() {
     bench.receive(1, acknowledgement(shard, origin, seq));
     let next = bench.appends_to(3)[0].place.unwrap();
     assert_eq!(next.after, place.after);
-    assert!(next.number > place.number + 1, "the gap shows");
+    assert!(next.number > place.number + 1, "the push must show a gap");
 }
 
 #[test]
-fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
+fn writes_without_a_regional_majority_are_rejected_before_memory_runs_out() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let refused = (0..100).find_map(|_| {
@@ -732,7 +732,7 @@ fn a_region_without_its_majority_refuses_before_its_memory_is_full() {
 }
 
 #[test]
-fn a_peer_that_lost_its_disk_has_acknowledged_nothing() {
+fn acknowledgements_are_discarded_when_a_peer_loses_its_disk() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.put(&row, 1);
@@ -754,7 +754,7 @@ fn a_peer_that_lost_its_disk_has_acknowledged_nothing() {
 // --- requests
 
 #[test]
-fn what_is_finished_leaves_no_timer() {
+fn finished_requests_leave_no_timer() {
     let mut bench = Fixture::new(1, 1, 1);
     for _ in 0..100 {
         bench.put(&row(1, 0), 1);
@@ -783,7 +783,7 @@ fn what_is_finished_leaves_no_timer() {
 }
 
 #[test]
-fn an_expired_session_makes_nobody_hurry() {
+fn expired_session_read_stops_waiting() {
     let mut bench = Fixture::new(1, 1, 1);
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
@@ -816,7 +816,7 @@ fn refused(number: u64) -> Message {
 }
 
 #[test]
-fn only_who_was_asked_may_answer() {
+fn forwarded_request_ignores_replies_from_other_nodes() {
     let mut bench = Fixture::new(1, 1, 1);
     let (id, to, number) = forwarded_read(&mut bench, &row(1, 0));
     assert_eq!(to, 1);
@@ -827,7 +827,7 @@ fn only_who_was_asked_may_answer() {
 }
 
 #[test]
-fn a_read_comes_back_when_whom_it_was_forwarded_to_is_gone() {
+fn forwarded_read_goes_to_another_node_after_a_disconnect() {
     let mut bench = Fixture::new(2, 2, 1);
     let (id, to, number) = forwarded_read(&mut bench, &row(1, 0));
     bench.feed(Event::LinkDown(NodeId(to)));
@@ -842,7 +842,7 @@ fn a_read_comes_back_when_whom_it_was_forwarded_to_is_gone() {
 }
 
 #[test]
-fn a_request_is_forwarded_to_a_holder_that_lost_nothing() {
+fn forwarding_skips_a_replica_that_lost_data() {
     let mut bench = Fixture::new(3, 1, 64);
     let (foreign, holders) = (0..)
         .map(|number| row(64, number))
@@ -886,7 +886,7 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
 // --- closed timestamps
 
 #[test]
-fn a_restart_claims_no_more_than_is_applied_in_every_shard() {
+fn restart_restores_the_lowest_closed_timestamp_of_all_shards() {
     let mut bench = Fixture::new(1, 1, 2);
     let rows = rows(2, 2);
     let (first, second) = (rows[0].shard(), rows[1].shard());

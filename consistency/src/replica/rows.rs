@@ -62,7 +62,7 @@ impl Replica {
             // yet retired by its sender, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {
-                self.keep_loser(turn, row, &mine.state, &theirs.state);
+                self.record_conflict_loser(turn, row, &mine.state, &theirs.state);
                 let mut joined = mine;
                 joined.join(theirs);
                 joined
@@ -82,7 +82,13 @@ impl Replica {
     }
 
     /// If two states of a row are concurrent register writes, adds the losing value to the conflict log.
-    pub(crate) fn keep_loser(&mut self, turn: &mut Turn<'_>, row: &Row, a: &State, b: &State) {
+    pub(crate) fn record_conflict_loser(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        a: &State,
+        b: &State,
+    ) {
         let found = self.clock.moment(turn.now);
         if let Some(conflict) = Conflict::between(row, a, b, found) {
             self.maintenance.keep_conflict(turn, &conflict, [a, b]);

@@ -44,7 +44,7 @@ pub(crate) struct Turn<'a> {
     /// The logs whose positions this step has changed.
     moved: Vec<(ShardId, Origin)>,
     /// Whether this step has read one of its own writes.
-    showed_own: Cell<bool>,
+    has_read_own_writes: Cell<bool>,
     /// Whether this step has counted a vote that it also writes.
     counted: bool,
     said: Vec<Effect>,
@@ -59,7 +59,7 @@ impl<'a> Turn<'a> {
             written: Writes::default(),
             kept_row: None,
             moved: Vec::new(),
-            showed_own: Cell::new(false),
+            has_read_own_writes: Cell::new(false),
             counted: false,
             said: Vec::new(),
             internal_events: BTreeSet::new(),
@@ -77,7 +77,7 @@ impl<'a> Turn<'a> {
     pub(crate) fn get(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>, Damaged> {
         match self.written.get(family, key) {
             Some(value) => {
-                self.showed_own.set(true);
+                self.has_read_own_writes.set(true);
                 Ok(value.clone())
             }
             None => self.reader.get(family, key),
@@ -110,7 +110,7 @@ impl<'a> Turn<'a> {
         let own = self.written.range(family, from, to);
         let mut own = order.arrange(own).peekable();
         if own.peek().is_some() {
-            self.showed_own.set(true);
+            self.has_read_own_writes.set(true);
         }
         let mut flow = ControlFlow::Continue(());
         self.reader
@@ -204,8 +204,8 @@ impl<'a> Turn<'a> {
     }
 
     /// Whether this step has read one of its own writes, so that its replies may contain data that is not durable yet.
-    pub(crate) fn showed_own(&self) -> bool {
-        self.showed_own.get()
+    pub(crate) fn has_read_own_writes(&self) -> bool {
+        self.has_read_own_writes.get()
     }
 
     /// Whether this step wrote or deleted a record.
@@ -219,7 +219,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Whether this step has queued any effect other than a write.
-    pub(crate) fn has_said(&self) -> bool {
+    pub(crate) fn has_effects(&self) -> bool {
         !self.said.is_empty()
     }
 

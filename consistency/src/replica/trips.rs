@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_back_together_counts_once() {
+    fn heartbeats_delayed_together_count_as_one_sample() {
         let ms = Duration::from_millis;
         let mut trips = Trips::default();
         trips.take(ms(0), ms(80), ms(80));

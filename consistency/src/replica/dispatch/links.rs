@@ -85,7 +85,7 @@ impl Replica {
         peer.up = true;
         peer.heard_at = Some(now);
         peer.answered_at = Some(now);
-        peer.forget_conversation();
+        peer.reset_connection_state();
         self.tell_configuration(turn, node);
         // A node that lost data also asks, because the peer may know a higher start number and would then drop its messages.
         if !self.votes() {
@@ -104,7 +104,7 @@ impl Replica {
             peer.stop_pulling();
         }
         self.take_back_forwarded(turn);
-        self.take_back_combined(turn, node);
+        self.reclaim_batches_from(turn, node);
         self.refuse_unreachable(turn);
         self.refuse_stale(turn);
     }
@@ -128,7 +128,7 @@ impl Replica {
             self.ask_around(turn, shard);
         }
         self.push_again(turn);
-        self.serve_takers(turn, None);
+        self.resume_share_waiters(turn, None);
         self.take_back_forwarded(turn);
         self.refuse_unreachable(turn);
         self.refuse_stale(turn);

@@ -48,7 +48,7 @@ pub(crate) struct ShareWaiter {
 /// The side that spends and requests shares.
 impl Replica {
     /// Whether this node's shares cover everything that a command spends. If not, requests the rest from other nodes, and the job waits.
-    pub(crate) fn holds_taken(
+    pub(crate) fn has_enough_shares(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
@@ -66,7 +66,7 @@ impl Replica {
                 .quota(turn, row)
                 .map_err(|damage| self.meet_damage(turn, damage))?;
             if self.own_share(row, &quota) < amount {
-                self.ask_for_shares(turn, id, row.clone(), amount, &quota)?;
+                self.request_shares(turn, id, row.clone(), amount, &quota)?;
                 return Ok(false);
             }
         }
@@ -164,7 +164,7 @@ impl Replica {
     }
 
     /// Requests the missing amount from other replicas. Fails if their shares together are too small.
-    fn ask_for_shares(
+    fn request_shares(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
@@ -241,7 +241,7 @@ impl Replica {
 
     /// Resumes the waiting writes that can now succeed or fail, or whose request for shares is overdue. `shard` is the shard
     /// that has received entries, or `None` for a periodic check.
-    pub(crate) fn serve_takers(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
+    pub(crate) fn resume_share_waiters(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
         let again = Duration::from_millis(SHARES_AGAIN_MS);
         let mut ready = Vec::new();
         for (id, taker) in &self.eventual.takers {

@@ -55,7 +55,7 @@ impl Replica {
         row: &Row,
     ) -> Result<Reply, Refusal> {
         let record = self
-            .record_to_tell(turn, row)
+            .read_for_reply(turn, row)
             .map_err(|damage| self.meet_damage(turn, damage))?;
         let state = record.as_ref().map(|r| &r.state);
         let moment = self.moment_for(turn, request);
@@ -65,12 +65,12 @@ impl Replica {
             .as_ref()
             .filter(|it| !(self.rules.broken(Mutant::RemovedElementNotInToken) && is_removed(it)))
             .map_or_else(Context::new, |r| self.context_of(r));
-        self.pass_on_expiry(&mut seen, state, moment);
+        self.add_expiry_to_token(&mut seen, state, moment);
         Ok(self.local_reply(turn, request, answer, &seen, row.shard()))
     }
 
     /// If a value has expired, adds its expiry time to the session token, so that the session also sees it as expired on other nodes.
-    pub(crate) fn pass_on_expiry(&self, seen: &mut Context, state: Option<&State>, at: Hlc) {
+    pub(crate) fn add_expiry_to_token(&self, seen: &mut Context, state: Option<&State>, at: Hlc) {
         let expired = state.filter(|state| state.is_expired(at));
         if let Some(state) = expired.filter(|_| !self.rules.broken(Mutant::ExpiryNotInToken)) {
             seen.pass(state.expires_at());
@@ -145,7 +145,7 @@ impl Replica {
                     if teaches && (row.is_some() || covers_omitted) {
                         seen.join(&record.context());
                     }
-                    self.pass_on_expiry(&mut seen, Some(&record.state), moment);
+                    self.add_expiry_to_token(&mut seen, Some(&record.state), moment);
                     rows.extend(row);
                     ControlFlow::Continue(())
                 }
@@ -208,13 +208,13 @@ impl Replica {
         let Some(row) = request.command.row().cloned() else {
             return Ok(());
         };
-        if self.answer_again(turn, id, request, &row)?
-            || !self.holds_taken(turn, id, &request.command)?
+        if self.answer_retry(turn, id, request, &row)?
+            || !self.has_enough_shares(turn, id, &request.command)?
         {
             return Ok(());
         }
         let origin = self.open_origin(turn);
-        self.take_up(request.context.newest())?;
+        self.advance_clock(request.context.newest())?;
         let hlc = self.clock.tick(turn.now);
         let seq = self.next_seq(shard, origin);
         let dot = Dot { origin, seq };

@@ -68,7 +68,7 @@ pub(crate) struct RecentRequests {
     /// A request that was issued before this time may have been accepted and then evicted.
     watermark: Hlc,
     /// The watermark to use while the store may have lost data.
-    watermark_in_doubt: Hlc,
+    unconfirmed_watermark: Hlc,
     /// Whether rebalancing has added this node to the cluster since startup.
     has_joined: bool,
 }
@@ -100,22 +100,22 @@ impl RecentRequests {
             passed: BoundedMap::new(SESSIONS_MAX),
             elsewhere: BoundedMap::new(ELSEWHERE_MAX),
             watermark,
-            watermark_in_doubt: watermark,
+            unconfirmed_watermark: watermark,
             has_joined: false,
         }
     }
 
-    /// Sets `watermark_in_doubt` at startup. An earlier run accepted only issue times up to `CLOCK_AHEAD_MAX_MS` ahead of
+    /// Sets `unconfirmed_watermark` at startup. An earlier run accepted only issue times up to `CLOCK_AHEAD_MAX_MS` ahead of
     /// its wall clock, so this bound holds however old the store is. A retry can be applied twice only after two faults at
     /// once: the store was rolled back, and the wall clock was set back too far.
     pub(crate) fn begin_start(&mut self, now: Now) {
         let newest = Hlc::from_ms(now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS + 1);
-        self.watermark_in_doubt = self.watermark.max(newest);
+        self.unconfirmed_watermark = self.watermark.max(newest);
     }
 
-    /// Makes `watermark_in_doubt` permanent after recovery, so that lost requests are treated like evicted ones.
+    /// Makes `unconfirmed_watermark` permanent after recovery, so that lost requests are treated like evicted ones.
     pub(crate) fn end_doubt(&mut self) {
-        self.watermark = self.watermark.max(self.watermark_in_doubt);
+        self.watermark = self.watermark.max(self.unconfirmed_watermark);
     }
 
     /// Rebalancing is adding this node. A removed node may have had the same name or number, so a retry that names this node
@@ -175,7 +175,7 @@ impl RecentRequests {
     }
 
     /// Records the request ID in another node's log entry.
-    pub(crate) fn taken_elsewhere(&mut self, id: RequestId) {
+    pub(crate) fn note_accepted_elsewhere(&mut self, id: RequestId) {
         self.elsewhere.insert((id.session, id.seq), ());
     }
 
@@ -303,7 +303,7 @@ impl Replica {
 
     /// If the request was accepted before, repeats its answer once its entry is durable in the requested regions. Returns
     /// whether the request was such a retry.
-    pub(crate) fn answer_again(
+    pub(crate) fn answer_retry(
         &mut self,
         turn: &mut Turn<'_>,
         id: JobId,
@@ -378,7 +378,7 @@ impl Replica {
                 .eventual
                 .recent
                 .watermark
-                .max(self.eventual.recent.watermark_in_doubt),
+                .max(self.eventual.recent.unconfirmed_watermark),
         }
     }
 }

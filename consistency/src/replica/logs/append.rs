@@ -139,13 +139,13 @@ impl Replica {
             return;
         };
         let logged = held.logs.get(&origin).map_or(0, |log| log.logged);
-        let (upto, under_way) = held.pushed_to(origin, node);
-        if upto >= logged || (under_way && upto + 1 < logged) {
+        let (upto, in_flight) = held.pushed_to(origin, node);
+        if upto >= logged || (in_flight && upto + 1 < logged) {
             return;
         }
         let first = upto + 1;
         let records = held.uncommitted.records((origin, first)..=(origin, logged));
-        let entries = first_piece(records, self.batches.push_bytes);
+        let entries = first_chunk(records, self.batches.push_bytes);
         if entries.is_empty() {
             return;
         }
@@ -155,7 +155,7 @@ impl Replica {
             pushed.upto <= logged,
             "a node must push only entries that it has logged"
         );
-        if !under_way {
+        if !in_flight {
             pushed.waits_since = turn.now.monotonic;
         }
         let append = Append {
@@ -214,7 +214,7 @@ impl Replica {
         }
         self.push_to(turn, shard, origin, node);
         // A note is an effect, so add one only if the step already has effects.
-        if again && turn.has_said() {
+        if again && turn.has_effects() {
             turn.note(Note::PushedAgain);
         }
     }
@@ -370,7 +370,8 @@ impl Replica {
             true => self.commits_for(shard, from),
             false => self.is_near(from) && committed < last,
         };
-        if near && !(self.commits_for(shard, from) && self.takes_append(turn, shard, origin, term))
+        if near
+            && !(self.commits_for(shard, from) && self.accepts_append(turn, shard, origin, term))
         {
             return;
         }
@@ -566,7 +567,7 @@ pub(super) fn last_of(run: &Run) -> Seq {
 }
 
 /// Returns the leading entries that fit into one push.
-pub(crate) fn first_piece<'a>(
+pub(crate) fn first_chunk<'a>(
     entries: impl Iterator<Item = &'a Bytes>,
     mut room: usize,
 ) -> Vec<Bytes> {

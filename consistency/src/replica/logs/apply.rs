@@ -161,7 +161,7 @@ impl Replica {
                 || (self.is_learner(shard)
                     && !self.rules.broken(Mutant::PredecessorRequestRepeated));
             if let Some(id) = entry.request.filter(|_| is_foreign) {
-                self.eventual.recent_mut().taken_elsewhere(id);
+                self.eventual.recent_mut().note_accepted_elsewhere(id);
             }
             last = Some((seq, entry.hlc));
         }
@@ -210,7 +210,7 @@ impl Replica {
         }
         // Replacing a retired tombstone is not a conflict, because the writer need not have seen it.
         if let Some(before) = before.as_ref().filter(|it| !it.retired) {
-            self.keep_loser(turn, &change.row, &before.state, &change.state);
+            self.record_conflict_loser(turn, &change.row, &before.state, &change.state);
         }
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
         let late = region != self.me.region && self.rules.broken(Mutant::StampedAtReceipt);

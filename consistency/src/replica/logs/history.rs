@@ -206,13 +206,13 @@ impl Replica {
         self.logs.history.store(turn);
         for (shard, held) in &self.shards {
             for origin in held.logs.keys() {
-                self.let_go(turn, *shard, *origin, 0);
+                self.emit_dispensable(turn, *shard, *origin, 0);
             }
         }
     }
 
     /// Allows the store to delete the entries that neither replicas nor change streams need, if they reach beyond `told`.
-    fn let_go(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
+    fn emit_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
@@ -254,7 +254,7 @@ impl Replica {
             let segments = history.keyspaces.entry(shard.keyspace).or_default();
             segments.add((shard, origin), bytes);
         }
-        self.let_go(turn, shard, origin, before);
+        self.emit_dispensable(turn, shard, origin, before);
     }
 
     /// Starts a log's history at `begin`, because a shard transfer delivered the earlier writes as rows instead of entries.
@@ -392,7 +392,7 @@ impl Replica {
             }
         }
         for (shard, origin, before) in shortened {
-            self.let_go(turn, shard, origin, before);
+            self.emit_dispensable(turn, shard, origin, before);
         }
         true
     }

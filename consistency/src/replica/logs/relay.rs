@@ -56,7 +56,7 @@ impl Replica {
         let [first, _, ..] = receivers else {
             return None;
         };
-        if turn.now.monotonic < self.logs.relays_shunned_until {
+        if turn.now.monotonic < self.logs.relays_avoided_until {
             return None;
         }
         let region = self.topology.region_of(first.node)?;
@@ -72,13 +72,13 @@ impl Replica {
     }
 
     /// Avoids relays for a while after a relayed value was not accepted in time. A relay may be cut off from its neighbours.
-    pub(crate) fn shun_relays(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn avoid_relays(&mut self, turn: &Turn<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
-        self.logs.relays_shunned_until = turn.now.monotonic + shunned;
+        self.logs.relays_avoided_until = turn.now.monotonic + shunned;
     }
 
     /// Forwards a message to its other receivers in this region.
-    pub(crate) fn hand_on(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+    pub(crate) fn relay_to_neighbours(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
         for receiver in &envelope.also {
             if receiver.node == self.me.node || !self.is_near(receiver.node) {
                 continue;
@@ -94,7 +94,7 @@ impl Replica {
 
     /// Whether a relayed message is valid. It must be of a kind that can be relayed, come from another region and list no
     /// further receivers.
-    pub(crate) fn is_relayed_rightly(&self, envelope: &Envelope) -> bool {
+    pub(crate) fn is_valid_relayed_message(&self, envelope: &Envelope) -> bool {
         let whole = envelope.also.is_empty() && may_be_relayed(&envelope.message);
         whole && !self.is_near(envelope.from)
     }

@@ -16,7 +16,7 @@ use crate::record::Entry;
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::Replica;
-use crate::replica::logs::append::first_piece;
+use crate::replica::logs::append::first_chunk;
 use crate::replica::own_entries::OwnEntry;
 use crate::replica::step::Turn;
 
@@ -64,7 +64,7 @@ impl Replica {
         let committers = placement.committers(me);
         let is_far = |node: &NodeId| *node != me && !committers.is_some_and(|own| own.has(*node));
         let records = entries.iter().map(|it| &it.record);
-        let piece = first_piece(records, self.batches.push_bytes);
+        let piece = first_chunk(records, self.batches.push_bytes);
         let whole = piece.len() == entries.len();
         let mut complete = self.complete_up_to(shard, origin);
         if let Some(last) = entries.get(piece.len() - 1).filter(|_| !whole) {
@@ -94,10 +94,10 @@ impl Replica {
                 false => self.send_to_each(turn, receivers, &append),
             }
         }
-        self.tell_committed(turn, shard, origin, committed);
+        self.send_committed(turn, shard, origin, committed);
     }
 
-    fn tell_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
+    fn send_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
         let continuation = self.named_term(shard, origin);
         for node in self.neighbours(shard) {
             if self.peers.get(&node).is_some_and(|peer| peer.up) {

@@ -196,7 +196,7 @@ impl Replica {
     }
 
     /// Whether a neighbour's entries in the term with this number may be logged. Notifies the neighbour if its term has ended.
-    pub(super) fn takes_append(
+    pub(super) fn accepts_append(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
@@ -205,7 +205,7 @@ impl Replica {
     ) -> bool {
         let writer = origin.node;
         if self.keeps_roster(shard) {
-            return self.takes_by_roster(turn, shard, origin, number);
+            return self.accepts_by_roster(turn, shard, origin, number);
         }
         if number & SEALED == 0 {
             return false;
@@ -221,7 +221,7 @@ impl Replica {
     }
 
     /// Decides by the roster whether a neighbour's entries may be logged, in stored format 1.
-    fn takes_by_roster(
+    fn accepts_by_roster(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
@@ -294,8 +294,8 @@ impl Replica {
     }
 
     /// Handles a `Committed` or `Acknowledge` message. Ignores it if it comes from this region and names a different term.
-    pub(crate) fn on_word_of_log(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
-        let means_the_same = |shard, origin, theirs, mutant| {
+    pub(crate) fn on_log_progress(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
+        let is_same_term = |shard, origin, theirs, mutant| {
             self.named_term(shard, origin) == theirs
                 || !self.is_near(from)
                 || self.rules.broken(mutant)
@@ -306,7 +306,7 @@ impl Replica {
                 origin,
                 seq,
                 continuation,
-            } if means_the_same(shard, origin, continuation, Mutant::VoidApplied) => {
+            } if is_same_term(shard, origin, continuation, Mutant::VoidApplied) => {
                 self.on_committed(turn, from, shard, origin, seq);
             }
             Message::Acknowledge {
@@ -314,7 +314,7 @@ impl Replica {
                 origin,
                 seq,
                 continuation,
-            } if means_the_same(shard, origin, continuation, Mutant::VoidAcknowledged) => {
+            } if is_same_term(shard, origin, continuation, Mutant::VoidAcknowledged) => {
                 self.on_acknowledge(turn, from, shard, origin, seq);
             }
             _ => {}

@@ -75,7 +75,7 @@ pub(crate) struct LogUsage {
     /// Whether the entries that only this node has reach the size limit.
     pub(crate) backlog_full: bool,
     /// The last shard that the current truncation pass has visited.
-    looked_at: Option<ShardId>,
+    last_visited: Option<ShardId>,
 }
 
 /// The positions up to which other replicas have acknowledged a log.
@@ -88,12 +88,12 @@ struct ReplicatedPositions {
 
 impl Replica {
     /// Truncates the logs of the next few shards that have entries.
-    pub(crate) fn drop_some(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn truncate_next_logs(&mut self, turn: &mut Turn<'_>) {
         self.count_moved(turn);
-        if self.logs.weight.looked_at.is_none() {
-            self.logs.weight = self.weigh_logs();
+        if self.logs.weight.last_visited.is_none() {
+            self.logs.weight = self.measure_logs();
         }
-        let behind = match self.logs.weight.looked_at {
+        let behind = match self.logs.weight.last_visited {
             Some(last) => (Bound::Excluded(last), Bound::Unbounded),
             None => (Bound::Unbounded, Bound::Unbounded),
         };
@@ -102,7 +102,7 @@ impl Replica {
             .held_in(behind)
             .take(self.batches.truncated_shards)
             .collect();
-        self.logs.weight.looked_at = shards.last().copied();
+        self.logs.weight.last_visited = shards.last().copied();
         for shard in shards {
             if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {
                 turn.emit(InternalEvent::StillCopied(shard));
@@ -115,7 +115,7 @@ impl Replica {
     }
 
     /// Measures the size of all logs, and starts a new pass.
-    fn weigh_logs(&self) -> LogUsage {
+    fn measure_logs(&self) -> LogUsage {
         let (mut all, mut alone) = (0, 0);
         let held = self.tally.held_in(..).filter_map(|it| self.shards.get(&it));
         for held in held {
@@ -130,7 +130,7 @@ impl Replica {
         LogUsage {
             too_large: all > self.retention.bytes,
             backlog_full: alone >= self.retention.bytes,
-            looked_at: None,
+            last_visited: None,
         }
     }
 

@@ -27,7 +27,7 @@ fn cost(bench: &mut Fixture, command: Command) -> BTreeMap<&'static str, usize> 
 }
 
 #[test]
-fn a_change_of_a_large_set_costs_as_much_as_one_of_a_small_one() {
+fn set_change_costs_the_same_in_large_and_small_sets() {
     let mut topology = topology(1, 1, 1);
     topology.keyspaces[0].value_type = ValueType::Set;
     let mut bench = Fixture::of(1, topology);

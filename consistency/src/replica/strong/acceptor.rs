@@ -90,7 +90,7 @@ impl Replica {
             return;
         };
         if let Message::Delegated(group) = &message {
-            self.praise_delegates(&group.accepted);
+            self.note_delegates_responded(&group.accepted);
         }
         let vote = vote.clone();
         let epoch = self.epoch_of(vote.row.shard());
@@ -130,7 +130,7 @@ impl Replica {
 
     /// Handles a rejection from an acceptor or from the row's owner. `promised` is the competing ballot.
     fn on_nack(&mut self, turn: &mut Turn<'_>, vote: &Vote, promised: Ballot) {
-        if self.on_handed_back(turn, vote, promised) {
+        if self.on_batch_returned(turn, vote, promised) {
             return;
         }
         match self.strong.proposals.get(&vote.round).cloned() {
@@ -259,11 +259,11 @@ impl Replica {
         turn: &Turn<'_>,
         row: &Row,
     ) -> Result<(Slot, Option<Record>), Damaged> {
-        Ok((self.load_slot(turn, row)?, self.record_to_tell(turn, row)?))
+        Ok((self.load_slot(turn, row)?, self.read_for_reply(turn, row)?))
     }
 
     /// Reads a row to report to a client or a peer. Hides a retired tombstone, which would otherwise spread again just before its removal.
-    pub(crate) fn record_to_tell(
+    pub(crate) fn read_for_reply(
         &self,
         turn: &Turn<'_>,
         row: &Row,

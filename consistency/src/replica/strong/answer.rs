@@ -44,7 +44,7 @@ impl Replica {
             };
             let mut context = job.request.context.clone();
             context.join(&proposal.value.deps);
-            self.pass_on_expiry(&mut context, proposal.value.state.as_ref(), proposal.moment);
+            self.add_expiry_to_token(&mut context, proposal.value.state.as_ref(), proposal.moment);
             let trips = group.round_trips.saturating_add(job.round_trips);
             let mut receipt = self.strong_receipt(row, &proposal.votes, trips, proposal.path);
             (receipt.absorbed, receipt.merged) = (proposal.absorbed, proposal.absorbed);

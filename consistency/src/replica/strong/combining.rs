@@ -83,7 +83,7 @@ impl Replica {
     pub(crate) fn yields(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) -> bool {
         let now = turn.now.monotonic;
         let owner = promised.origin.node;
-        if !self.suits_as_owner(now, owner) {
+        if !self.is_suitable_owner(now, owner) {
             return false;
         }
         let combines = |group: &Group| !group.handed.is_empty();
@@ -104,7 +104,7 @@ impl Replica {
 
     /// Whether batches may be forwarded to `owner`. It must be reachable and voting, and not much farther from its quorum
     /// than this node is.
-    fn suits_as_owner(&self, now: Duration, owner: NodeId) -> bool {
+    fn is_suitable_owner(&self, now: Duration, owner: NodeId) -> bool {
         let Some(peer) = self.peers.get(&owner) else {
             return false;
         };
@@ -127,7 +127,7 @@ impl Replica {
 
     /// Whether this node retries without backoff after a rejection. It does if it holds forwarded batches and outranks the
     /// competing proposer, which will yield when its own ballot is rejected.
-    pub(crate) fn goes_first(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
+    pub(crate) fn skips_backoff(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
         let combines = |group: &Group| !group.handed.is_empty();
         let attempts = self
             .strong
@@ -161,7 +161,7 @@ impl Replica {
 
     /// Handles a batch that the owner has returned, and makes the proposer of `promised` the new owner. Returns `false` if
     /// the round does not belong to a forwarded batch.
-    pub(crate) fn on_handed_back(
+    pub(crate) fn on_batch_returned(
         &mut self,
         turn: &mut Turn<'_>,
         vote: &Vote,
@@ -170,7 +170,7 @@ impl Replica {
         let (now, row) = (turn.now.monotonic, &vote.row);
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == vote.round;
-        let Some(group) = coordinator.and_then(|c| c.take_away(same)) else {
+        let Some(group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
             return false;
         };
         self.end_attempt(row, group.round, group.round_ends);
@@ -197,10 +197,10 @@ impl Replica {
         let stays = !group.handed.is_empty()
             || group.combiners.contains(&owner)
             || group.operations.is_empty();
-        if stays || !self.suits_as_owner(now, owner) {
+        if stays || !self.is_suitable_owner(now, owner) {
             return false;
         }
-        let Some((batch, bytes)) = self.what_to_hand_over(turn, row, group) else {
+        let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
             return false;
         };
         let Some(peer) = self.peers.get(&owner) else {
@@ -208,7 +208,7 @@ impl Replica {
         };
         let (there, far) = (peer.round_trip(), peer.region != self.me.region);
         let quorum = peer.quorum.unwrap_or_default();
-        let patience = self.owner_patience(now, row, owner, bytes);
+        let patience = self.owner_timeout(now, row, owner, bytes);
         let Some(group) = self.group_mut(row) else {
             return false;
         };
@@ -242,18 +242,18 @@ impl Replica {
     }
 
     /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
-    fn owner_patience(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
+    fn owner_timeout(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
         let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.ways(now, row.shard()).is_empty();
         let ballots = if delegated { 2 } else { 4 };
         let peer = self.peers.get(&owner);
         let there = peer.map_or(Duration::ZERO, |peer| peer.round_trip());
         let quorum = peer.and_then(|peer| peer.quorum).unwrap_or_default();
-        Replica::late_after(there + ballots * quorum)
+        Replica::timeout_for(there + ballots * quorum)
     }
 
     /// Sends a batch to the owner again after a timeout, and returns whether it did. An owner that is still reachable may
     /// just be busy, and proposing the batch here would compete with it.
-    pub(crate) fn ask_owner_again(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
+    pub(crate) fn resend_to_owner(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let now = turn.now.monotonic;
         let away = self.strong.coordinators.get(row).map(|it| &it.away);
         let Some(group) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
@@ -264,13 +264,13 @@ impl Replica {
         };
         let asked = group.combiners.iter().filter(|it| **it == owner).count();
         let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
-        if !waits || asked >= OWNER_ASKED_MAX || !self.suits_as_owner(now, owner) {
+        if !waits || asked >= OWNER_ASKED_MAX || !self.is_suitable_owner(now, owner) {
             return false;
         }
-        let Some((batch, bytes)) = self.what_to_hand_over(turn, row, group) else {
+        let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
             return false;
         };
-        let patience = self.owner_patience(now, row, owner, bytes);
+        let patience = self.owner_timeout(now, row, owner, bytes);
         self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
         let away = self.strong.coordinators.get_mut(row).map(|it| &mut it.away);
         let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
@@ -292,7 +292,7 @@ impl Replica {
 
     /// Builds the batch to forward, including the row's local eventual state, and returns it with its size. Returns `None`
     /// if the row is damaged or the batch is too large.
-    fn what_to_hand_over(
+    fn batch_to_forward(
         &self,
         turn: &Turn<'_>,
         row: &Row,
@@ -367,7 +367,7 @@ impl Replica {
         let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();
         let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {
-            let waits = coordinator.is_some_and(|c| c.is_wanted_beside(node));
+            let waits = coordinator.is_some_and(|c| c.has_work_except_from(node));
             let beside = group.handed.iter().any(|handed| handed.from != node);
             waits || beside || !group.jobs.is_empty()
         };
@@ -429,7 +429,7 @@ impl Replica {
             let all = executed.outcomes.len() == group.operations.len();
             to && all && group.round == vote.round
         };
-        let Some(mut group) = coordinator.take_away(asked) else {
+        let Some(mut group) = coordinator.remove_forwarded(asked) else {
             return;
         };
         group.round_trips = group.round_trips.saturating_add(round_trips);
@@ -455,7 +455,7 @@ impl Replica {
     pub(crate) fn take_back(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == round;
-        let Some(mut group) = coordinator.and_then(|c| c.take_away(same)) else {
+        let Some(mut group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
             return false;
         };
         self.end_attempt(row, group.round, group.round_ends);
@@ -469,7 +469,7 @@ impl Replica {
     }
 
     /// Reclaims a row's batches that were forwarded to the node `from`, or to any node if it is `None`.
-    pub(crate) fn take_back_all(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
+    pub(crate) fn reclaim_batches(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
         let Some(coordinator) = self.strong.coordinators.get(row) else {
             return;
         };
@@ -484,11 +484,11 @@ impl Replica {
     }
 
     /// Reclaims all batches that were forwarded to a node that has become unreachable.
-    pub(crate) fn take_back_combined(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn reclaim_batches_from(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         let some = |(_, coordinator): &(&Row, &Coordinator)| !coordinator.away.is_empty();
         let rows = self.strong.coordinators.iter().filter(some);
         for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
-            self.take_back_all(turn, &row, Some(node));
+            self.reclaim_batches(turn, &row, Some(node));
         }
     }
 

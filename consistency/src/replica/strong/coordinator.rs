@@ -76,7 +76,7 @@ impl Replica {
             self.wait_for_session(turn, id, shard);
             return;
         }
-        if let Err(refusal) = self.take_up(seen) {
+        if let Err(refusal) = self.advance_clock(seen) {
             self.finish(turn, id, Err(refusal));
             return;
         }
@@ -177,7 +177,7 @@ impl Replica {
             return;
         };
         // A forwarded batch has its own ID, so it can join a batch that is already fixed.
-        group.take_handed(&mut coordinator.handed);
+        group.add_forwarded(&mut coordinator.handed);
         if group.proposed {
             return;
         }
@@ -221,7 +221,7 @@ impl Replica {
     }
 
     /// Stops proposing the batches that no client waits for. They may already have taken effect.
-    fn drop_given_up(&mut self, now: Duration, row: &Row) {
+    fn drop_abandoned(&mut self, now: Duration, row: &Row) {
         let jobs = &self.jobs;
         let Some(group) = self.strong.group_mut(row) else {
             return;
@@ -236,14 +236,14 @@ impl Replica {
     /// Starts an attempt to get the row's batch chosen, on the first path that applies.
     pub(crate) fn begin_attempt(&mut self, turn: &mut Turn<'_>, row: &Row) {
         self.fill_group(row);
-        self.drop_given_up(turn.now.monotonic, row);
+        self.drop_abandoned(turn.now.monotonic, row);
         let waits = |group: &Group| !(group.handed.is_empty() && group.jobs.is_empty());
         if !self.group(row).is_some_and(waits) {
             self.end_group(turn, row);
             return;
         }
         let begun = self.begin_combining(turn, row)
-            || self.begin_kept(turn, row)
+            || self.begin_with_reserved_ballot(turn, row)
             || self.begin_delegation(turn, row);
         if begun {
             return;
@@ -255,7 +255,7 @@ impl Replica {
             group.round_trips = group.round_trips.saturating_add(1);
         }
         let vote = self.vote(row, round);
-        self.ask_voters(turn, row.shard(), &Message::Prepare { vote, ballot });
+        self.send_to_voters(turn, row.shard(), &Message::Prepare { vote, ballot });
     }
 
     /// Ends a finished or abandoned batch, and starts the next one if there is any.
@@ -278,7 +278,7 @@ impl Replica {
         let Some(coordinator) = free else {
             return;
         };
-        if coordinator.is_waited_for() {
+        if coordinator.has_pending_work() {
             self.begin_group(turn, row);
         } else if coordinator.away.is_empty() {
             self.strong.coordinators.remove(row);
@@ -296,7 +296,7 @@ impl Replica {
     /// Starts a new round for the row's batch, with the default timeout.
     fn next_round_for(&mut self, turn: &Turn<'_>, row: &Row) -> u64 {
         let attempts = self.strong.coordinators.get(row).map_or(0, |c| c.attempts);
-        let patience = self.attempt_patience(turn.now.monotonic, row.shard(), attempts);
+        let patience = self.attempt_timeout(turn.now.monotonic, row.shard(), attempts);
         self.next_round_within(turn, row, patience)
     }
 
@@ -339,22 +339,27 @@ impl Replica {
     }
 
     /// Sends a request to every voter of a shard, including this node.
-    pub(crate) fn ask_voters(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
+    pub(crate) fn send_to_voters(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        message: &Message,
+    ) {
         let held = self.shards.get(&shard);
         let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
         for node in voters {
-            self.ask_voter(turn, node, message.clone());
+            self.send_to_voter(turn, node, message.clone());
         }
     }
 
-    /// Like [`Replica::ask_voters`], but reaches each other region through a relay.
-    fn ask_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
+    /// Like [`Replica::send_to_voters`], but reaches each other region through a relay.
+    fn send_to_voting_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
         let regions = held.map(|held| held.voters().regions().clone());
         for (region, nodes) in regions.into_iter().flatten() {
             if region == self.me.region {
                 for node in nodes {
-                    self.ask_voter(turn, node, message.clone());
+                    self.send_to_voter(turn, node, message.clone());
                 }
             } else {
                 let receivers = nodes.into_iter().map(|node| Receiver { node, place: None });
@@ -363,7 +368,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn ask_voter(&mut self, turn: &mut Turn<'_>, node: NodeId, message: Message) {
+    pub(crate) fn send_to_voter(&mut self, turn: &mut Turn<'_>, node: NodeId, message: Message) {
         match node == self.me.node {
             // This node votes in the current step, and the vote counts once it is durable.
             true => self.on_vote_message(turn, node, message),
@@ -478,20 +483,20 @@ impl Replica {
                 value,
                 next: Some(next),
             };
-            self.ask_to_accept(turn, row, &accept);
+            self.send_accept_request(turn, row, &accept);
         }
     }
 
-    fn ask_to_accept(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
+    fn send_accept_request(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
         let tried = self
             .strong
             .coordinators
             .get(row)
             .is_some_and(|c| c.attempts > 0);
         match tried {
-            false => self.ask_regions(turn, row.shard(), accept),
+            false => self.send_to_voting_regions(turn, row.shard(), accept),
             // A relay may have failed, so later attempts contact each voter directly.
-            true => self.ask_voters(turn, row.shard(), accept),
+            true => self.send_to_voters(turn, row.shard(), accept),
         }
     }
 
@@ -513,7 +518,7 @@ impl Replica {
 
     /// The row's state in the local eventual view, which a session may depend on.
     fn own_eventual(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Eventual>, Damaged> {
-        let record = self.record_to_tell(turn, row)?;
+        let record = self.read_for_reply(turn, row)?;
         Ok(record.map(|record| Eventual {
             context: record.context(),
             state: record.state,
@@ -665,7 +670,7 @@ impl Replica {
                     value,
                     next: None,
                 };
-                self.ask_voters(turn, row.shard(), &accept);
+                self.send_to_voters(turn, row.shard(), &accept);
             }
         }
     }
@@ -685,7 +690,7 @@ impl Replica {
             return;
         }
         let round_trip = self.quorum_round_trip(turn.now.monotonic, row.shard());
-        let goes_first = self.goes_first(turn.now.monotonic, row, promised);
+        let skips_backoff = self.skips_backoff(turn.now.monotonic, row, promised);
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -693,7 +698,7 @@ impl Replica {
             return;
         };
         group.refused = true;
-        if goes_first {
+        if skips_backoff {
             coordinator.attempts += 1;
             self.begin_attempt(turn, row);
             return;
@@ -722,14 +727,14 @@ impl Replica {
 
     /// Handles the timeout of a round, usually by starting an attempt with a new ballot.
     pub(crate) fn on_attempt_timer(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) {
-        if self.ask_owner_again(turn, row, round) || self.take_back(turn, row, round) {
+        if self.resend_to_owner(turn, row, round) || self.take_back(turn, row, round) {
             return;
         }
         if self.strong.proposals.contains_key(&round) {
-            self.miss_delegates(turn, row);
+            self.note_delegation_timeout(turn, row);
             let accepting = |group: &Group| matches!(group.phase, GroupPhase::Accept(_));
             if self.group(row).is_some_and(accepting) {
-                self.shun_relays(turn);
+                self.avoid_relays(turn);
             }
             if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
                 coordinator.attempts += 1;
@@ -748,7 +753,7 @@ impl Replica {
             .cloned()
             .collect();
         for row in rows {
-            self.take_back_all(turn, &row, None);
+            self.reclaim_batches(turn, &row, None);
             self.begin_attempt(turn, &row);
         }
     }

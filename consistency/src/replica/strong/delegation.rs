@@ -86,7 +86,7 @@ impl Replica {
     fn nearest(&self, now: Duration, voters: &Voters, region: RegionId) -> Vec<NodeId> {
         let answers = |node: &NodeId| {
             let peer = self.peers.get(node)?;
-            let answers = peer.is_voting(now) && peer.shunned_until <= now;
+            let answers = peer.is_voting(now) && peer.avoided_until <= now;
             answers.then(|| (peer.missed, peer.round_trip(), *node))
         };
         let nodes = voters.regions().get(&region).into_iter().flatten();
@@ -116,7 +116,7 @@ impl Replica {
             return false;
         };
         let ballot = self.ballot_to_delegate(turn, row);
-        let Some((promise, batches)) = self.what_to_ship(turn, row, ballot) else {
+        let Some((promise, batches)) = self.prepare_delegation(turn, row, ballot) else {
             return false;
         };
         let Some(group) = self.group_mut(row) else {
@@ -127,7 +127,7 @@ impl Replica {
         group.round_trips = group.round_trips.saturating_add(1);
         self.fix_group(row);
         let further = (way.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
-        let patience = Replica::late_after(way.round_trip) + further;
+        let patience = Replica::timeout_for(way.round_trip) + further;
         let round = self.next_round_within(turn, row, patience);
         let message = Delegate {
             vote: self.vote(row, round),
@@ -163,7 +163,7 @@ impl Replica {
 
     /// Writes this node's promise, and returns it with the batches to delegate. Returns `None` if the ballot is not above the current
     /// promise, if the row is damaged, or if the message would be too large. The caller then uses the two ordinary phases.
-    fn what_to_ship(
+    fn prepare_delegation(
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
@@ -375,7 +375,7 @@ impl Replica {
     }
 
     /// Makes these nodes eligible for delegation again, because they have responded, even if late.
-    pub(crate) fn praise_delegates(&mut self, nodes: &[NodeId]) {
+    pub(crate) fn note_delegates_responded(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             if let Some(peer) = self.peers.get_mut(node) {
                 peer.answers();
@@ -384,7 +384,7 @@ impl Replica {
     }
 
     /// Counts a timeout against every node on the route, if the row's batch was delegated.
-    pub(crate) fn miss_delegates(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn note_delegation_timeout(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
         let Some(GroupPhase::Delegate(_, way)) = self.group(row).map(|group| &group.phase) else {
             return;

@@ -91,7 +91,7 @@ pub(crate) struct GroupProposal {
 
 impl Coordinator {
     /// Whether any operation or batch is waiting to be proposed.
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn has_pending_work(&self) -> bool {
         !(self.queue.is_empty() && self.handed.is_empty() && self.back.is_empty())
     }
 
@@ -119,12 +119,12 @@ impl Coordinator {
     }
 
     /// Whether work for the row is waiting from a coordinator other than `node`, including this one.
-    pub(crate) fn is_wanted_beside(&self, node: NodeId) -> bool {
+    pub(crate) fn has_work_except_from(&self, node: NodeId) -> bool {
         !self.queue.is_empty() || self.handed.iter().any(|handed| handed.from != node)
     }
 
     /// Removes and returns a batch that was forwarded to the owner.
-    pub(crate) fn take_away(&mut self, which: impl Fn(&Group) -> bool) -> Option<Group> {
+    pub(crate) fn remove_forwarded(&mut self, which: impl Fn(&Group) -> bool) -> Option<Group> {
         let at = self.away.iter().position(which)?;
         Some(self.away.swap_remove(at))
     }
@@ -132,7 +132,7 @@ impl Coordinator {
 
 impl Group {
     /// Adds newly forwarded batches before a new ballot. Drops the batches that their coordinators have abandoned since.
-    pub(crate) fn take_handed(&mut self, handed: &mut Vec<ForwardedGroup>) {
+    pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedGroup>) {
         for mut new in handed.drain(..) {
             let given_up = |it: &ForwardedGroup| {
                 it.batch.proposer == new.batch.proposer && it.batch.group < new.batch.oldest

@@ -91,7 +91,7 @@ impl Replica {
 
     /// Proposes the row's batch with the reserved ballot, unless there is none or another proposer has overridden it.
     /// Returns whether it did.
-    pub(crate) fn begin_kept(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+    pub(crate) fn begin_with_reserved_ballot(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
         if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
             // Wait for the next step, because a step can write only one accepted value per row. Every vote that counts is
@@ -102,7 +102,7 @@ impl Replica {
             self.set_timer(turn.now.monotonic, Timer::Retry(row.clone()));
             return true;
         }
-        let Some((ballot, base)) = self.take_kept(turn, row) else {
+        let Some((ballot, base)) = self.take_reserved_ballot(turn, row) else {
             return false;
         };
         debug_assert!(
@@ -120,7 +120,7 @@ impl Replica {
     }
 
     /// Removes the reserved ballot of a row, and returns it with the base value for the next batch.
-    fn take_kept(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
+    fn take_reserved_ballot(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
         let now = turn.now.monotonic;
         let kept = self.strong.kept.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {

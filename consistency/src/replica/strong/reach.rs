@@ -108,17 +108,12 @@ impl Replica {
     }
 
     /// The timeout for a response with this expected latency. It adds a quarter, plus a margin for syncs and scheduling delays.
-    pub(crate) fn late_after(expected: Duration) -> Duration {
+    pub(crate) fn timeout_for(expected: Duration) -> Duration {
         expected * 5 / 4 + Duration::from_millis(DELEGATE_HEDGE_MS)
     }
 
     /// The timeout of one round with a quorum. It grows after failed attempts, in case the round-trip estimate is too low.
-    pub(crate) fn attempt_patience(
-        &self,
-        now: Duration,
-        shard: ShardId,
-        attempts: u32,
-    ) -> Duration {
+    pub(crate) fn attempt_timeout(&self, now: Duration, shard: ShardId, attempts: u32) -> Duration {
         let round_trips = self.quorum_round_trip(now, shard) * ATTEMPT_ROUND_TRIPS;
         round_trips.max(Duration::from_millis(ATTEMPT_MS_MIN)) * 2u32.pow(attempts.min(3))
     }

@@ -89,7 +89,7 @@ impl Replica {
         }
         let round = self.fresh_round();
         let until =
-            turn.now.monotonic + self.attempt_patience(turn.now.monotonic, row.shard(), attempts);
+            turn.now.monotonic + self.attempt_timeout(turn.now.monotonic, row.shard(), attempts);
         self.set_timer(until, Timer::Read(round));
         let have = slot.accepted;
         let read = StrongRead {
@@ -105,7 +105,7 @@ impl Replica {
         };
         self.strong.reads.insert(round, read);
         let vote = self.vote(&row, round);
-        self.ask_voters(turn, row.shard(), &Message::Read { vote, have });
+        self.send_to_voters(turn, row.shard(), &Message::Read { vote, have });
     }
 
     /// Whether a mutant that returns eventual state without absorbing it is active. The read must then skip the proposal.
@@ -173,7 +173,7 @@ impl Replica {
         });
         let (row, attempts) = (read.row.clone(), read.attempts);
         let now = turn.now.monotonic;
-        let until = now + self.attempt_patience(now, row.shard(), attempts);
+        let until = now + self.attempt_timeout(now, row.shard(), attempts);
         self.set_timer(until, Timer::Read(round));
         if let Some(read) = self.strong.reads.get_mut(&round) {
             read.until = until;
@@ -188,7 +188,7 @@ impl Replica {
                 value: value.clone(),
                 next: None,
             };
-            self.ask_voter(turn, node, message);
+            self.send_to_voter(turn, node, message);
         }
     }
 
@@ -251,7 +251,7 @@ impl Replica {
             self.propose_read(turn, round);
             return;
         }
-        if self.ended_meanwhile(turn.now, read.moment, value) {
+        if self.expired_during_read(turn.now, read.moment, value) {
             self.restart_read(turn, round);
             return;
         }
@@ -270,7 +270,7 @@ impl Replica {
     /// Whether a value expired between the start of the round and the latest timestamp in the responses. The read must then
     /// restart. It cannot return the value, because another client may have seen it as expired. It cannot report the value
     /// as absent either, because the next read might use an earlier time until a quorum has seen the later one.
-    fn ended_meanwhile(&self, now: Now, asked: Hlc, value: &StrongValue) -> bool {
+    fn expired_during_read(&self, now: Now, asked: Hlc, value: &StrongValue) -> bool {
         // The local clock already includes the timestamps of all responses.
         let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(asked);
         ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
@@ -291,7 +291,7 @@ impl Replica {
         let mut context = job.request.context.clone();
         context.join(&value.deps);
         let trips = read.round_trips.saturating_add(job.round_trips);
-        self.pass_on_expiry(&mut context, value.state.as_ref(), read.moment);
+        self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match answer_at(value.state.as_ref(), read.moment) {
             Ok(answer) => answer,
             Err(refusal) => {

@@ -65,7 +65,7 @@ impl Replica {
     /// Scans the next slots after a restart, starting at the key `after`. An accepted value is unsettled unless its row
     /// shows that its ballot or a later one was chosen. There can be millions of slots, so the scan runs in the background
     /// and keeps only unsettled rows in memory.
-    pub(crate) fn look_at_slots(&mut self, turn: &mut Turn<'_>, after: &Bytes) {
+    pub(crate) fn scan_unsettled_slots(&mut self, turn: &mut Turn<'_>, after: &Bytes) {
         if self.rules.broken(Mutant::AcceptedForgotten) {
             return;
         }
@@ -87,7 +87,7 @@ impl Replica {
         let looked = scanned.and_then(|()| {
             found
                 .into_iter()
-                .try_for_each(|(row, value)| self.look_at_slot(turn, row, &value))
+                .try_for_each(|(row, value)| self.check_unsettled_slot(turn, row, &value))
         });
         match (looked, last) {
             (Err(damage), _) => {
@@ -101,7 +101,12 @@ impl Replica {
         }
     }
 
-    fn look_at_slot(&mut self, turn: &Turn<'_>, row: Row, value: &Bytes) -> Result<(), Damaged> {
+    fn check_unsettled_slot(
+        &mut self,
+        turn: &Turn<'_>,
+        row: Row,
+        value: &Bytes,
+    ) -> Result<(), Damaged> {
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
         // A damaged row does not stop this node from voting. It stays unsettled until it is repaired.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
@@ -117,7 +122,7 @@ impl Replica {
     }
 
     /// Starts the recovery of rows that have been unsettled for long enough.
-    pub(crate) fn recover_some(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn recover_due_rows(&mut self, turn: &mut Turn<'_>) {
         if !self.votes() {
             return;
         }
