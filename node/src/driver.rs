@@ -143,22 +143,22 @@ pub use self::caller::Caller;
 pub use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, NewestTip, Tip};
 
-/// How often it is looked whether a snapshot is durable.
+/// How often to check whether a snapshot has become durable.
 const DURABLE_LOOK: Duration = Duration::from_millis(5);
 
-/// Where messages to other nodes go.
+/// Sends messages to other nodes.
 pub trait Outbound: Send + Sync + 'static {
-    /// Takes a message for a peer, without blocking. May drop it: the core tolerates loss.
+    /// Queues a message for a peer without blocking. It may drop the message, because the core tolerates loss.
     fn send(&self, to: NodeId, envelope: Envelope);
 }
 
-/// Who is told what the driver does, for metrics. Called from the driver's threads: must not block.
+/// Receives reports from the driver, for metrics. The methods run on the driver's threads and must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// Something rare happened in the core.
+    /// The core reported a rare event.
     fn note(&self, note: Note);
     /// A group became durable.
     fn group(&self, group: &GroupStats);
-    /// The small sequence file was synced.
+    /// The sequence file was synced.
     fn sequence_synced(&self, took: Duration);
     /// The node's condition changed.
     fn condition(&self, condition: &Condition);
@@ -178,73 +178,73 @@ pub struct ReadStats {
     pub blocking: u64,
 }
 
-/// What one group was.
+/// Statistics of one committed group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupStats {
-    /// Steps that left something in it.
+    /// The number of steps that added a write or an output to the group.
     pub events: usize,
-    /// Records that it changed. Several writes to one record count once.
+    /// The number of records that the group changed. Several writes to one record count once.
     pub writes: usize,
-    /// Bytes of keys and values in them.
+    /// The total size of the keys and values of those records.
     pub bytes: usize,
-    /// How long its batch and its sync took together.
+    /// The time to apply and sync the batch.
     pub took: Duration,
 }
 
-/// Whether the node takes writes.
+/// Whether the node accepts writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// As far as the disk is concerned.
+    /// The disk works and accepts writes.
     Serving,
-    /// The disk is full: eventual reads only, until there is space.
+    /// The disk is full. The node serves only eventual reads until there is space.
     DiskFull,
-    /// The disk failed: eventual reads only, until the node is restarted, or for as long as the system is
-    /// short of files or memory.
+    /// The disk failed. The node serves only eventual reads until it is restarted. If the cause is a shortage of file descriptors or
+    /// memory, the node recovers when the shortage ends.
     DiskFailed(Arc<str>),
-    /// The region was evicted and the store is outdated: the node is about to begin anew with an empty one.
+    /// The region was evicted, so the store is outdated. The node is about to restart with an empty store.
     Outdated(Eviction),
 }
 
-/// Gives the number of a fresh start of the node, durable when it returns.
+/// Returns a new start number for the node. The number is durable when the function returns.
 pub type NextStart = Box<dyn FnMut() -> io::Result<u64> + Send>;
 
-/// What a driver is started with.
+/// The arguments of [`start`].
 pub struct Parts {
-    /// A replica just opened over `store`, not yet told that it started.
+    /// A replica that was just opened on `store` and has not yet received `Event::Started`.
     pub replica: Replica,
-    /// How it was opened, to open it again after a full disk.
+    /// The replica's configuration, used to reopen the replica after a full disk.
     pub config: Config,
-    /// With what it was opened.
+    /// The incarnation, start number and data loss flag with which the replica was opened.
     pub opened: Opened,
-    /// Its store, in which everything is durable.
+    /// The replica's store. All of its contents must be durable.
     pub store: Arc<dyn Store>,
-    /// The small file with the store sequence; not ahead of the store.
+    /// The file that holds the store sequence. It must not be ahead of the store.
     pub sequence: SequenceFile,
-    /// Called before the replica is opened again.
+    /// Called before the replica is reopened.
     pub next_start: NextStart,
-    /// Where messages go.
+    /// Sends the messages to peers.
     pub outbound: Arc<dyn Outbound>,
-    /// Who counts.
+    /// Receives reports for metrics.
     pub observer: Arc<dyn Observer>,
 }
 
-/// A running driver. Dropped without [`Driver::stop`] it ends as if the process had been killed: what is not
-/// yet durable is not made durable, and what waits for it is not said.
+/// A running driver. Dropping it without [`Driver::stop`] acts like killing the process: pending writes are lost, and the replies and
+/// messages that wait for them are not sent.
 pub struct Driver {
     handle: DriverHandle,
     progress: Arc<GroupProgress>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The driver did not end in time: the disk hangs. Its threads still hold the store.
+/// The driver did not stop in time because the disk hangs. Its threads still hold the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the node did not shut down in time because the disk is not responding")]
 pub struct Stuck;
 
-/// Starts the driver's threads, and tells the replica that it started.
+/// Starts the driver's threads, and sends `Event::Started` to the replica.
 ///
 /// # Errors
-/// The system refused a thread.
+/// The operating system cannot create a thread.
 pub fn start(parts: Parts) -> io::Result<Driver> {
     let meter = Meter::new(parts.replica.store_sequence() > 0);
     start_with(parts, DiskRules::of_process(), meter)
@@ -292,7 +292,7 @@ fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver
     let thread = std::thread::Builder::new()
         .name("hansa-driver".to_owned())
         .spawn(move || {
-            // Whatever ends the loop, a panic included: nobody may wait for an answer that never comes.
+            // Close the mailbox however the loop ends, even by a panic, so that no request waits forever.
             let _close = CloseAtEnd(mailbox);
             turns.run();
         })?;
@@ -312,15 +312,15 @@ impl Drop for CloseAtEnd {
 }
 
 impl Driver {
-    /// A handle for whoever asks and tells the driver things.
+    /// Returns a handle for sending requests and events to the driver.
     pub fn handle(&self) -> DriverHandle {
         self.handle.clone()
     }
 
-    /// Ends the driver: refuses what is open, makes everything acknowledged durable, and ends the threads.
+    /// Stops the driver: rejects open requests, makes all acknowledged writes durable, and ends the threads.
     ///
     /// # Errors
-    /// [`Stuck`] when that takes longer than `within`. What was acknowledged is durable even then.
+    /// [`Stuck`] if stopping takes longer than `within`. Acknowledged writes are durable even then.
     pub async fn stop(mut self, within: Duration) -> Result<(), Stuck> {
         self.handle.mailbox.stop();
         let Some(thread) = self.thread.take() else {
@@ -328,7 +328,7 @@ impl Driver {
         };
         let ended = tokio::time::timeout(within, self.handle.ended()).await;
         ended.map_err(|_| Stuck)?;
-        // The thread is past its last statement: this does not block for long.
+        // The thread has finished its work, so this does not block for long.
         let _ = thread.join();
         Ok(())
     }
@@ -344,21 +344,21 @@ impl Drop for Driver {
     }
 }
 
-/// The way to the driver, for any task.
+/// A handle through which any task can send requests and events to the driver.
 #[derive(Clone)]
 pub struct DriverHandle {
     mailbox: Arc<Mailbox>,
-    /// The store is closed when the driver has ended, however many handles are left.
+    /// Weak, so that the store closes when the driver ends, even if handles remain.
     store: Weak<dyn Store>,
     progress: Arc<GroupProgress>,
     next_id: Arc<AtomicU64>,
-    /// Requests without an outcome: the replica holds only so many open.
+    /// The number of open requests of each caller. The replica holds only a limited number open.
     open: Arc<Mutex<Shares>>,
     status: watch::Receiver<Arc<Status>>,
     condition: watch::Receiver<Condition>,
 }
 
-/// An open request. Dropped before it has an outcome it tells the driver that nobody waits for it any more.
+/// An open request. Dropping the guard before the request has an outcome cancels the request.
 struct RequestGuard<'a> {
     handle: &'a DriverHandle,
     caller: Caller,
@@ -367,10 +367,10 @@ struct RequestGuard<'a> {
 }
 
 impl<'a> RequestGuard<'a> {
-    /// `None` when this caller has too many open already.
+    /// Returns `None` if the caller already has too many open requests.
     fn open(handle: &'a DriverHandle, caller: Caller) -> Option<RequestGuard<'a>> {
         let granted = handle.shares().take(caller, 1);
-        // Made only when it was granted: its end gives it back.
+        // Create the guard only after a grant, because dropping the guard releases the share.
         granted.then(|| RequestGuard {
             handle,
             caller,
@@ -389,17 +389,17 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl DriverHandle {
-    /// A panic elsewhere leaves the counts whole.
+    /// Poisoning is harmless: the counts are valid at every moment.
     fn shares(&self) -> MutexGuard<'_, Shares> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the replica. A reply to a write means that what its level promises is durable. Dropping the
-    /// future cancels the request: what was begun may still take effect.
+    /// Sends a request to the replica. A reply to a write means that the write is as durable as its level promises. Dropping the
+    /// future cancels the request, but a write that has begun may still take effect.
     ///
     /// # Errors
-    /// The core's refusal; [`Reason::Overloaded`] at once when too many requests of this [`Caller`] wait,
-    /// [`Reason::StoreFailed`] when the disk is full or has failed, [`Reason::ShuttingDown`] when the node stops.
+    /// The core's error, or one of these: [`Reason::Overloaded`] immediately if this [`Caller`] has too many waiting requests,
+    /// [`Reason::StoreFailed`] if the disk is full or has failed, and [`Reason::ShuttingDown`] if the node is stopping.
     pub async fn request(&self, request: Request) -> Result<Reply, Refusal> {
         let full = || {
             Refusal::not_applied(
@@ -429,18 +429,17 @@ impl DriverHandle {
         })
     }
 
-    /// Hands in a message of a peer, `bytes` long on the wire. Waits while too much waits for the driver, so that
-    /// the sender is slowed down.
+    /// Queues a peer's message whose encoded size is `bytes`. Waits while the queue is full, which slows the sender down.
     pub async fn received(&self, envelope: Envelope, bytes: usize) {
         self.mailbox.received(envelope, bytes).await;
     }
 
-    /// A stream to a peer stands.
+    /// Reports that a connection to a peer was established.
     pub fn link_up(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkUp(node)));
     }
 
-    /// The stream to a peer broke.
+    /// Reports that the connection to a peer was lost.
     pub fn link_down(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkDown(node)));
     }
@@ -458,7 +457,7 @@ impl DriverHandle {
         flushed.await.is_ok()
     }
 
-    /// All rows are to be compared with those of every peer now; what differs is made equal or only counted.
+    /// Starts to compare all rows with every peer. Differences are repaired if `mend` is set, and otherwise only counted.
     pub fn repair(&self, mend: bool) {
         self.mailbox.put(Mail::Event(Event::Repair { mend }));
     }
@@ -468,44 +467,44 @@ impl DriverHandle {
         self.mailbox.put(Mail::DamagedRow(row));
     }
 
-    /// A region will not be back soon. Nothing happens if the core does not agree.
+    /// Asks the core to evict a region that will not return soon. Nothing happens if the core rejects the eviction.
     pub fn evict(&self, region: RegionId) {
         self.mailbox.put(Mail::Event(Event::Evict(region)));
     }
 
-    /// Nothing that was written in an outdated store has to be merged in any more.
+    /// Reports that no late writes remain to be merged from an outdated store.
     pub fn late_merged(&self) {
         self.mailbox.put(Mail::Event(Event::LateMerged));
     }
 
-    /// Every node reads this format.
+    /// Reports that every node can read this stored format.
     pub(crate) fn format(&self, format: u8) {
         self.mailbox.put(Mail::Event(Event::Format(format)));
     }
 
-    /// The next configuration is wanted. The status tells what is decided.
+    /// Proposes the next configuration. The status shows which configuration was decided.
     pub(crate) fn propose(&self, proposal: Proposal) {
         self.mailbox.put(Mail::Event(Event::Propose(proposal)));
     }
 
-    /// The replica was opened with the topology of this configuration, which its store may lack.
+    /// Passes a decided configuration to the replica, whose store may not have it yet.
     pub(crate) fn configured(&self, chosen: Arc<Configuration>) {
         self.mailbox.put(Mail::Event(Event::Configuration(chosen)));
     }
 
-    /// Every tip of a keyspace from now on, until the receiver is dropped or the driver ends.
+    /// Subscribes to the tips of a keyspace, until the receiver is dropped or the driver ends.
     pub(crate) fn listen(&self, source: ChangeSource) -> watch::Receiver<NewestTip> {
         let (to, tips) = watch::channel(None);
         self.mailbox.put(Mail::Listen(source, to));
         tips
     }
 
-    /// A listener waits for a moment that has come: an idle replica does not read its clock by itself.
+    /// Makes the replica read its clock, because a listener waits for a time that has now passed. An idle replica would not do so.
     pub(crate) fn resolve_now(&self) {
         self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
 
-    /// Returns when the store is outdated.
+    /// Waits until the store is outdated by an eviction.
     pub async fn outdated(&self) -> Eviction {
         let mut condition = self.condition.clone();
         loop {
@@ -518,7 +517,7 @@ impl DriverHandle {
         }
     }
 
-    /// What the replica last said of itself: at most about [`STATUS_INTERVAL`](crate::limits::STATUS_INTERVAL) old.
+    /// The replica's latest status, which is at most about [`STATUS_INTERVAL`](crate::limits::STATUS_INTERVAL) old.
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&self.status.borrow())
     }
@@ -528,33 +527,33 @@ impl DriverHandle {
         crate::lock::lock(&self.progress.unrecoverable).clone()
     }
 
-    /// Returns when a newer status than the last one seen through this handle is there, or the driver has ended.
+    /// Waits for a status that this handle has not seen yet, or until the driver ends.
     pub async fn status_changed(&mut self) {
         self.next_status().await;
     }
 
-    /// As [`Self::status_changed`]; `false` when the driver has ended.
+    /// Like [`Self::status_changed`], but returns `false` if the driver has ended.
     pub(crate) async fn next_status(&mut self) -> bool {
         self.status.changed().await.is_ok()
     }
 
-    /// Whether the node takes writes, as far as its disk is concerned.
+    /// Whether the state of the disk allows the node to accept writes.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
 
-    /// Returns when the driver has ended, for whatever reason.
+    /// Waits until the driver has ended, for any reason.
     pub async fn ended(&self) {
         let mut condition = self.condition.clone();
         while condition.changed().await.is_ok() {}
     }
 
-    /// The digest of the eventual view of one shard, of a moment since the call. Reads the whole shard, on a thread of its own.
-    /// Dropping the future ends that after the row it is at.
+    /// Computes the digest of one shard's eventual view, from a snapshot taken during the call. Reads the whole shard on a separate
+    /// thread. Dropping the future stops the scan after the current row.
     ///
     /// # Errors
-    /// [`Reason::Damaged`] when a record of the shard is damaged, [`Reason::StoreFailed`] when the shard can not
-    /// be read for another cause, [`Reason::ShuttingDown`].
+    /// [`Reason::Damaged`] if a record of the shard is damaged, [`Reason::StoreFailed`] if the shard cannot be read for another
+    /// reason, and [`Reason::ShuttingDown`] if the driver has ended.
     pub async fn digest(&self, shard: ShardId) -> Result<u128, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let waiting = Arc::new(());
@@ -583,12 +582,13 @@ impl DriverHandle {
         result
     }
 
-    /// The store as it was at a moment since the call, for long reads: on threads of their own, and only for as long as
-    /// somebody waits for them. All that it shows is durable, so that no crash takes back what was read. While the node
-    /// writes, this takes about [`SEQUENCE_SYNC_INTERVAL`](crate::limits::SEQUENCE_SYNC_INTERVAL).
+    /// Takes a snapshot of the store for long reads. Run such reads on separate threads, and stop them when their caller stops
+    /// waiting. All data in the snapshot is durable, so a crash cannot undo it. While the node writes, this call takes about
+    /// [`SEQUENCE_SYNC_INTERVAL`](crate::limits::SEQUENCE_SYNC_INTERVAL).
     ///
     /// # Errors
-    /// [`Reason::StoreFailed`] when the store can not be read or the disk does not answer, [`Reason::ShuttingDown`].
+    /// [`Reason::StoreFailed`] if the store cannot be read or the disk does not respond, and [`Reason::ShuttingDown`] if the driver
+    /// has ended.
     pub async fn view(&self) -> Result<Box<dyn View>, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let failed = |error: &dyn fmt::Display| {
@@ -607,7 +607,7 @@ impl DriverHandle {
         let shown = sequence.map_or(Ok(0), |record| u64::from_record(&record));
         let shown = shown.map_err(|error| failed(&error))?;
         let begun = Instant::now();
-        // The small file is never ahead of what is durable, and nobody tells when it is written.
+        // The sequence file is never ahead of the durable data. Writing the file sends no notification, so poll.
         while self.progress.sequence.load(Ordering::Acquire) < shown {
             if begun.elapsed() > DISK_SILENT_MAX {
                 return Err(failed(&"the disk is not responding"));
@@ -617,7 +617,7 @@ impl DriverHandle {
         Ok(view)
     }
 
-    /// The time as the node sees it: what a request's deadline is measured on, and what names a moment is compared with.
+    /// The node's current time. Use it to measure request deadlines and to compare with timestamps in requests.
     pub fn now(&self) -> Now {
         self.status.borrow().time(now())
     }
@@ -628,7 +628,7 @@ impl DriverHandle {
     }
 }
 
-/// A request without a session or a name of its own.
+/// Builds a request without a session token or a request ID.
 pub(crate) fn plain(
     command: Command,
     level: Level,
@@ -641,7 +641,7 @@ pub(crate) fn plain(
     }
 }
 
-/// The refusal of a request that meets the end of the driver.
+/// The error for a request that is rejected or interrupted because the driver stops.
 fn stopping(applied: Applied) -> Refusal {
     let message = match applied {
         Applied::No => "this node is shutting down and did not apply the request; try another node",

@@ -8,35 +8,36 @@ tokio::task_local! {
     static CALLER: Caller;
 }
 
-/// A user of the access rules, else a connection of clients, or the node itself.
+/// The source of a request: a user in the access rules, or otherwise a client connection, or the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Caller(u64);
 
 impl Caller {
-    /// The node itself, and whoever came by no connection that is told apart.
+    /// The node itself, and any request that does not come from an identified connection.
     pub const NODE: Caller = Caller(0);
 
-    /// One that was never there before.
+    /// Creates a new, unique caller.
     pub fn fresh() -> Caller {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Caller(LAST.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// Whatever is asked in `work` is asked by this caller.
+    /// Attributes all requests that `work` makes to this caller.
     pub fn asks<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
         CALLER.scope(self, work)
     }
 
-    /// Who asks now.
+    /// The caller of the current task.
     pub(super) fn current() -> Caller {
         CALLER.try_with(|caller| *caller).unwrap_or(Caller::NODE)
     }
 }
 
-/// What each caller holds of something of which there is only so much.
+/// Divides a limited capacity among callers.
 ///
-/// One more is granted as long as the caller then holds no more than is free before (a dynamic threshold; Choudhury and Hahne, 1998).
-/// So one alone gets half of all, several come to hold as much as they leave free, and whoever comes last finds something.
+/// A caller gets more only if it would then hold no more than is currently free (a dynamic threshold; Choudhury and Hahne, 1998). A
+/// single caller can therefore take half of the capacity. Several callers each converge on the amount that remains free, so a new
+/// caller still finds capacity.
 #[derive(Debug)]
 pub(super) struct Shares {
     all: usize,
@@ -54,7 +55,7 @@ impl Shares {
         }
     }
 
-    /// Grants so much, or nothing.
+    /// Grants the whole amount or nothing, and returns whether it was granted.
     pub(super) fn take(&mut self, caller: Caller, amount: usize) -> bool {
         let held = self.held.get(&caller).copied().unwrap_or_default();
         if held.saturating_add(amount) > self.all.saturating_sub(self.used) {
@@ -70,7 +71,7 @@ impl Shares {
         *self.held.entry(caller).or_default() += amount;
     }
 
-    /// Takes back what was granted.
+    /// Releases an amount that was granted or charged.
     pub(super) fn give_back(&mut self, caller: Caller, amount: usize) {
         self.used = self.used.saturating_sub(amount);
         if let Some(held) = self.held.get_mut(&caller) {
@@ -86,7 +87,7 @@ impl Shares {
 mod tests {
     use super::*;
 
-    /// Takes one after the other until there is no more.
+    /// Takes one unit at a time until it is denied, and returns the number taken.
     fn greedy(shares: &mut Shares, caller: Caller) -> usize {
         (0..).take_while(|_| shares.take(caller, 1)).count()
     }

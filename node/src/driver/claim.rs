@@ -7,20 +7,22 @@
 use hansa_consistency::message::{Message, Transfer};
 use hansa_consistency::request::{Answer, Level, Refusal, Reply};
 
-/// What must be durable before a message leaves, given that its own step wrote and read nothing pending.
+/// The state that must be durable before a message leaves, provided that its step wrote nothing and read no
+/// pending write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Claim {
-    /// Nothing: it asks, or tells what its step read from durable records. Forgotten, it was only asked in vain.
+    /// Nothing. The message is a request, or reports only durable records. If a crash makes the node forget a
+    /// request, the answer is merely wasted.
     Nothing,
-    /// The clock's bound: its ballot must not be made a second time after a crash.
+    /// The upper bound of the clock, so that the node cannot reuse the message's ballot after a crash.
     Clock,
-    /// Everything stepped before it: it tells what this node holds, as the replica in memory has it.
+    /// The writes of all earlier steps, because the message describes the replica's state in memory.
     Stored,
-    /// As `Stored`, and the small sequence file up to the store sequence it carries.
+    /// Like `Stored`, and the sequence file must also have reached the message's store sequence.
     Vote,
 }
 
-/// Lists every kind, so that a new one is decided on before it is sent.
+/// Classifies a message. The match has no wildcard arm, so every new kind of message needs a decision.
 pub(super) fn claim(message: &Message) -> Claim {
     match message {
         Message::Read { .. }
@@ -29,10 +31,10 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Forward { .. }
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
-        // The ballot in the way was read by this step.
+        // This step read the conflicting ballot from the store.
         | Message::Nack { .. } => Claim::Nothing,
         Message::Prepare { .. } | Message::Accept { .. } | Message::Readmit(_) => Claim::Clock,
-        // What another node said rests on that one's store.
+        // A relayed message depends only on the store of its original sender.
         Message::Relayed(_) => Claim::Nothing,
         Message::Append(_)
         | Message::Committed { .. }
@@ -43,18 +45,18 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Repair(_)
         | Message::Collect(_)
         | Message::StaleEpoch { .. }
-        // The ballot is chosen by votes that were counted when they were durable.
+        // The ballot was chosen by votes that were durable before they were counted.
         | Message::Combined { .. }
-        // Whoever heard it knows that this node's store is not empty.
+        // A node that receives one of these concludes that this node's store is not empty.
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
-        // After a loss it names a ballot and an epoch.
+        // After a data loss, a fetch carries a ballot and an epoch.
         Message::Transfer(Transfer::Fetch(_)) => Claim::Clock,
         Message::Seal(word) if !word.is_vote() => Claim::Stored,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
-        // The group's number must not be given a second time after a crash.
+        // The node must not reuse the batch's number after a crash.
         Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
         Message::Heartbeat(_)
         | Message::Roster(_)
@@ -72,7 +74,7 @@ pub(super) fn claim(message: &Message) -> Claim {
     }
 }
 
-/// A read below level strong claims no more than the rows its step read, as towards an own client.
+/// The reply to a read below level strong claims only the rows that its step read, as for a local client.
 fn outcome(result: &Result<Reply, Refusal>) -> Claim {
     match result {
         Ok(Reply {

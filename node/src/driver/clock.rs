@@ -5,13 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hansa_consistency::clock::Now;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The time of a step: `CLOCK_BOOTTIME`, which never goes back and counts suspended time, and the wall clock.
+/// Reads the time for a step: the wall clock, and `CLOCK_BOOTTIME`, which is monotonic and includes suspended
+/// time.
 ///
-/// The wall clock is asked of the C library, so that tools which set it for one process (`faketime`) reach it; the
-/// other one is asked of the kernel, so that they do not.
+/// The wall clock is read through the C library, so that tools such as `faketime` can change it for one process.
+/// The monotonic clock is read directly from the kernel, so that those tools do not affect it.
 pub fn now() -> Now {
-    // Only a wall clock set before 1970 is negative: it counts as 1970, far behind every peer, and the
-    // peers' clocks are then refused as too far ahead.
+    // A wall clock before 1970 counts as 1970. The node is then far behind every peer, and rejects the peers'
+    // clocks as too far ahead.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     let wall = wall.unwrap_or(Duration::ZERO);
     Now {
@@ -22,7 +23,8 @@ pub fn now() -> Now {
 
 pub(super) fn boottime() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
-    // It counts from the boot, and nanoseconds are less than a second of them: neither is ever out of bounds.
+    // The conversions cannot fail: the time since boot is not negative, and the nanoseconds are less than one
+    // second.
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanoseconds = u32::try_from(time.tv_nsec).unwrap_or(0);
     Duration::new(seconds, nanoseconds)

@@ -8,38 +8,37 @@ use hansa_consistency::request::{Applied, Reason, Refusal, Reply};
 use super::mailbox::ReplySender;
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// Why a run of groups ended. All groups of one life of the replica fail together, from the first failed
-/// one on: each was stepped on top of the one before.
+/// A disk failure that ends a life of the replica. The failed group and all later groups of that life fail
+/// together, because each group builds on the previous one.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
-    /// Which life of the replica it ends.
+    /// The life of the replica that the failure ends.
     pub(super) life: u64,
-    /// When that is known: the first group of which surely nothing was applied, nor of any later one.
+    /// If known, the first group from which on no write was applied to the store.
     pub(super) nothing_from: Option<u64>,
-    /// What it was.
     pub(super) trouble: DiskTrouble,
-    /// What failed, in the words of whoever failed.
+    /// The message of the underlying error.
     pub(super) cause: Arc<str>,
 }
 
-/// What is the matter with the disk, and so for how long.
+/// The kind of a disk failure, which determines how long the failure lasts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiskTrouble {
-    /// A batch was refused for want of space: until there is space.
+    /// A batch was rejected for lack of space. Lasts until there is space.
     Full,
-    /// A read failed for want of files, memory or space: until it works again.
+    /// A read failed for lack of file descriptors, memory or space. Lasts until reads work again.
     Short,
-    /// A sync, a write or a read failed otherwise: until the node is restarted.
+    /// A sync, write or read failed for another reason. Lasts until the node is restarted.
     Failed,
 }
 
 impl Failure {
-    /// Whether the node may take writes again by itself.
+    /// Whether the node can recover without a restart.
     pub(super) fn may_pass(&self) -> bool {
         self.trouble != DiskTrouble::Failed
     }
 
-    /// The refusal of a request that can not be served because of this.
+    /// The error for a request that this failure prevents.
     pub(super) fn refusal(&self, applied: Applied) -> Refusal {
         let what = match self.trouble {
             DiskTrouble::Full => "is full, so the node rejects writes until space is freed",
@@ -66,24 +65,24 @@ impl Failure {
     }
 }
 
-/// A request somebody waits for.
+/// A request whose caller is waiting for the outcome.
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) answerer: ReplySender,
     /// The group in which the request was first stepped.
     pub(super) group: u64,
-    /// Whether it changes nothing.
+    /// Whether the request only reads.
     pub(super) read: bool,
 }
 
 impl OpenRequest {
-    /// Answers. Whoever asked may be gone: then nobody needs it.
+    /// Sends the outcome. A caller that has stopped waiting is ignored.
     pub(super) fn answer(self, result: Result<Reply, Refusal>) {
         let _ = self.answerer.send(result);
     }
 
-    /// Answers with the refusal that is true: `leaked` is the newest group during which something that
-    /// may carry a write left before the group was durable.
+    /// Fails the request, and reports whether it may have been applied. `leaked` is the newest group during
+    /// which a message that may carry a write was sent before the group was durable.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         let untouched = failure
             .nothing_from
@@ -97,8 +96,8 @@ impl OpenRequest {
         self.answer(Err(failure.refusal(applied)));
     }
 
-    /// As [`OpenRequest::fail`], for a request that had an outcome which was still to be made durable. A refusal
-    /// that says "not applied" stays true.
+    /// Like [`OpenRequest::fail`], for a request whose outcome was waiting for a sync. An outcome of "not
+    /// applied" remains true.
     pub(super) fn fail_with(self, result: Result<Reply, Refusal>, failure: &Failure, leaked: u64) {
         match result {
             Err(refusal) if refusal.applied == Applied::No => self.answer(Err(Refusal {

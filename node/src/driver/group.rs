@@ -15,25 +15,25 @@ use super::failure::{Failure, OpenRequest};
 use super::tips::PendingTip;
 use crate::limits::{GROUP_BYTES_MAX, GROUP_EVENTS_MAX};
 
-/// Something to say once the writes before it are durable.
+/// An effect that is released once the writes before it are durable.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// To a peer, or to this node itself.
+    /// A message to a peer or to this node itself.
     Send { to: NodeId, envelope: Envelope },
-    /// To a client.
+    /// A reply to a client.
     Reply {
         open: OpenRequest,
         result: Result<Reply, Refusal>,
     },
-    /// To who follows changes.
+    /// A tip for change streams.
     Tip(Box<PendingTip>),
-    /// To a task that waits until everything before this has been sent.
+    /// Notifies a task that all earlier outputs have been sent.
     Flushed(oneshot::Sender<()>),
-    /// To the store: nobody reads these log entries any more.
+    /// Lets the store discard a range of log entries that will not be read again.
     Forget {
-        /// The key of the first one.
+        /// The key of the first entry.
         from: Bytes,
-        /// The first key behind them.
+        /// The exclusive end of the range.
         to: Bytes,
     },
 }
@@ -44,12 +44,12 @@ pub(super) fn bytes_of(writes: &[Write]) -> usize {
     writes.iter().map(bytes).sum()
 }
 
-/// One atomic batch with one sync, and what waits for it.
+/// One atomic batch with one sync, and the outputs that wait for that sync.
 #[derive(Debug)]
 pub(super) struct Group {
-    /// Rises by one with every group of a driver.
+    /// Increases by one with each group of a driver.
     pub(super) number: u64,
-    /// Which life of the replica stepped it; see [`Failure`].
+    /// The life of the replica that produced the group; see [`Failure`].
     pub(super) life: u64,
     /// The number of writes that its steps made. The writes themselves are among the driver's pending writes.
     writes: usize,
@@ -58,13 +58,13 @@ pub(super) struct Group {
     /// The store sequence after its writes, if it has any.
     pub(super) sequence: Option<u64>,
     pub(super) says: Vec<Output>,
-    /// Whether something it says waits for the small sequence file.
+    /// Whether any output must wait for the sequence file.
     pub(super) votes: bool,
-    /// Steps that left something in it.
+    /// The number of steps that added a write or an output.
     pub(super) events: usize,
     /// Bytes of the keys and values that its steps wrote.
     bytes: usize,
-    /// Why it is not to be carried out, when an earlier one failed.
+    /// Set if this group or an earlier one failed. The outputs are then not released.
     pub(super) failed: Option<Failure>,
 }
 
@@ -84,7 +84,7 @@ impl Group {
         }
     }
 
-    /// The empty group that follows this one, with room for as many outputs.
+    /// Creates the next, empty group, with capacity for as many outputs as this group has.
     pub(super) fn successor(&self) -> Group {
         Group {
             says: Vec::with_capacity(self.says.len()),
@@ -92,7 +92,7 @@ impl Group {
         }
     }
 
-    /// How many writes and things to say are in it.
+    /// The number of writes and outputs.
     pub(super) fn held(&self) -> usize {
         self.writes + self.says.len()
     }
@@ -101,8 +101,8 @@ impl Group {
         self.held() == 0
     }
 
-    /// Whether it must be handed on before more events are stepped. Never when it is empty: an empty group is
-    /// not handed on, and the driver would wait for ever.
+    /// Whether the group must be handed over before more events are stepped. An empty group is never full: it
+    /// is not handed over, so the driver would wait forever.
     pub(super) fn is_full(&self) -> bool {
         !self.is_empty() && (self.events >= GROUP_EVENTS_MAX || self.bytes >= GROUP_BYTES_MAX)
     }
@@ -129,7 +129,7 @@ impl Group {
         });
     }
 
-    /// Tells everybody who waits for this group that it was not made durable. What it was to send stays unsaid.
+    /// Fails all requests that wait for this group, and drops its messages.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         for say in self.says {
             if let Output::Reply { open, result } = say {
@@ -139,7 +139,7 @@ impl Group {
     }
 }
 
-/// Whether a message may bring a client's write into effect elsewhere.
+/// Whether a message may cause another node to apply a client's write.
 pub(super) fn carries_writes(message: &Message) -> bool {
     matches!(
         message,

@@ -26,20 +26,20 @@ use super::failure::Failure;
 use super::tips::{ChangeSource, NewestTip};
 use crate::limits::MAILBOX_EVENT_BYTES;
 
-/// Where the outcome of a request goes.
+/// Sends the outcome of a request to its caller.
 pub(super) type ReplySender = oneshot::Sender<Result<Reply, Refusal>>;
 
-/// One thing for the driver to do.
+/// One item of work for the driver.
 #[derive(Debug)]
 pub(super) enum Mail {
-    /// A client asks.
+    /// A client request.
     Request {
         caller: Caller,
         id: OpId,
         request: Box<Request>,
         answerer: ReplySender,
     },
-    /// A peer says something.
+    /// A message from a peer.
     Received {
         envelope: Envelope,
         /// The capacity that it takes until the driver calls [`Mailbox::free_room`].
@@ -47,9 +47,9 @@ pub(super) enum Mail {
     },
     /// The scrub has found the record of this row damaged.
     DamagedRow(hansa_consistency::key::Row),
-    /// Anything else the core is told as it is.
+    /// Any other event, which is passed to the core unchanged.
     Event(Event),
-    /// Somebody wants the tips of a keyspace.
+    /// A subscription to the tips of a keyspace.
     Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
     /// A group could not be made durable.
     Failed(Failure),
@@ -57,25 +57,25 @@ pub(super) enum Mail {
     BeginShutdown,
     /// The sender is notified when the effects of all earlier events have been carried out.
     Flush(oneshot::Sender<()>),
-    /// End: everything acknowledged is to be durable.
+    /// Stops the driver after all acknowledged writes are durable.
     Stop,
 }
 
-/// Why a request was not taken.
+/// Why the mailbox rejected a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MailboxError {
-    /// Too many of this caller wait already.
+    /// The caller has too many waiting requests.
     Full,
     /// The driver has ended, or is about to.
     Closed,
 }
 
-/// What a waiting request takes, bytes, about.
+/// The approximate memory that a waiting request uses, in bytes.
 fn weight(request: &Request) -> usize {
     MAILBOX_EVENT_BYTES + weight_of(&request.command)
 }
 
-/// Names and values of a command, bytes.
+/// The size of a command's keys and values, in bytes.
 fn weight_of(command: &Command) -> usize {
     let row = command.row();
     let payload = match command {
@@ -106,29 +106,29 @@ fn weight_of(command: &Command) -> usize {
 pub(super) struct Mailbox {
     inner: Mutex<Inner>,
     woken: Condvar,
-    /// Room for messages of peers, bytes.
+    /// The free capacity for peer messages, in bytes.
     room: Semaphore,
     room_max: u32,
 }
 
 #[derive(Debug)]
 struct Inner {
-    /// What no client asks: it goes first.
+    /// All mail other than client requests. It is taken first.
     mail: VecDeque<Mail>,
-    /// The requests of each caller who has any, by their numbers, and so in order. Boxed: a map moves what it holds about.
+    /// The waiting requests of each caller, by ID and therefore in order. They are boxed because a map moves its entries.
     requests: BTreeMap<Caller, BTreeMap<OpId, (Box<Request>, ReplySender)>>,
-    /// The same callers, the one whose turn it is in front.
+    /// The callers that have waiting requests, in round-robin order.
     turns: VecDeque<Caller>,
-    /// Bytes of requests.
+    /// The bytes of each caller's waiting requests.
     shares: Shares,
     poked: bool,
     /// Whether the end of the next commit pokes the driver.
     awaits_commit: bool,
-    /// Whether the driver waits, and nobody has woken it yet.
+    /// Whether the driver is waiting and has not been woken yet.
     is_asleep: bool,
-    /// Takes nothing any more; what is there may still be taken out.
+    /// Whether new mail is rejected. Queued mail can still be taken.
     closed: bool,
-    /// `Stop` comes when everything else is taken out.
+    /// Whether to deliver `Stop` after all other mail.
     stopping: bool,
 }
 
@@ -137,7 +137,7 @@ impl Inner {
         self.mail.is_empty() && self.turns.is_empty() && !self.stopping
     }
 
-    /// The next request of the caller whose turn it is.
+    /// Takes the oldest request of the next caller in round-robin order.
     fn next_request(&mut self) -> Option<Mail> {
         let caller = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&caller)?;
@@ -155,7 +155,7 @@ impl Inner {
         })
     }
 
-    /// Takes a request out before its turn.
+    /// Removes a queued request, and returns whether it was found.
     fn withdraw(&mut self, caller: Caller, id: OpId) -> bool {
         let Some(requests) = self.requests.get_mut(&caller) else {
             return false;
@@ -173,7 +173,7 @@ impl Inner {
 }
 
 impl Mailbox {
-    /// Room for so many bytes of requests, and of messages of peers.
+    /// Creates a mailbox with these capacities for requests and for peer messages.
     pub(super) fn new(request_bytes_max: usize, peer_bytes_max: usize) -> Mailbox {
         let room_max = u32::try_from(peer_bytes_max).unwrap_or(u32::MAX);
         Mailbox {
@@ -194,13 +194,13 @@ impl Mailbox {
         }
     }
 
-    /// A panic elsewhere leaves the queue whole: every change of it is one call.
+    /// Poisoning is harmless: each change of the queue is a single call.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the driver if it waits. Waking is a system call whether anybody waits or not (`sys/sync/condvar/futex.rs` of the
-    /// standard library), and a busy node gets many mails for each time that its driver waits.
+    /// Wakes the driver only if it is waiting. A notification costs a system call even without a waiter
+    /// (`sys/sync/condvar/futex.rs` in the standard library), and a busy node receives much mail between two waits.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
         let was_asleep = std::mem::take(&mut inner.is_asleep);
         drop(inner);
@@ -209,7 +209,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes a request, or refuses it at once.
+    /// Queues a request, or rejects it immediately.
     pub(super) fn request(
         &self,
         caller: Caller,
@@ -250,14 +250,15 @@ impl Mailbox {
         self.room.add_permits(room);
     }
 
-    /// Nobody waits for a request any more.
+    /// Cancels a request whose caller has stopped waiting.
     pub(super) fn cancel(&self, caller: Caller, id: OpId) {
         if !self.lock().withdraw(caller, id) {
             self.put(Mail::Event(Event::Cancelled { id }));
         }
     }
 
-    /// Takes a message of a peer, `bytes` long, waiting for room. One that is too long for all the room takes all.
+    /// Queues a peer message of size `bytes`, waiting for capacity. A message that exceeds the total capacity takes all of
+    /// it.
     pub(super) async fn received(&self, envelope: Envelope, bytes: usize) {
         let bytes = bytes.saturating_add(MAILBOX_EVENT_BYTES);
         let room = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.room_max);
@@ -268,7 +269,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes anything that needs no bound.
+    /// Queues mail that does not count against a limit.
     pub(super) fn put(&self, mail: Mail) {
         let mut inner = self.lock();
         if !inner.closed {
@@ -277,14 +278,14 @@ impl Mailbox {
         }
     }
 
-    /// Takes nothing any more, and has the driver end when it has taken out what is there.
+    /// Rejects new mail, and makes the driver stop after it has taken the queued mail.
     pub(super) fn stop(&self) {
         let mut inner = self.lock();
         (inner.closed, inner.stopping) = (true, true);
         self.wake(inner);
     }
 
-    /// Makes the driver look up, because a prefetch has ended.
+    /// Wakes the driver without mail, for example because a prefetch has ended.
     pub(super) fn poke(&self) {
         let mut inner = self.lock();
         inner.poked = true;
@@ -305,8 +306,9 @@ impl Mailbox {
         }
     }
 
-    /// Moves up to `max` mails into `into`, waiting at most `patience` (for ever when `None`) for the first,
-    /// or for a poke. With a `max` of 0 only a poke or the time ends the wait. Requests get half of the places at least.
+    /// Moves up to `max` items into `into`. Waits at most `patience`, or forever if that is `None`, for the first item or a
+    /// poke. If `max` is 0, only a poke or the timeout ends the wait. Half of the `max` places are reserved for waiting
+    /// requests.
     pub(super) fn take(&self, into: &mut VecDeque<Mail>, max: usize, patience: Option<Duration>) {
         let mut inner = self.lock();
         let idle = |inner: &mut Inner| {
@@ -340,7 +342,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes nothing any more, and gives back who waits for an answer.
+    /// Rejects new mail, discards the queued mail, and returns the reply channels of the queued requests.
     pub(super) fn close(&self) -> Vec<ReplySender> {
         self.room.close();
         let mut inner = self.lock();
@@ -466,7 +468,7 @@ mod tests {
         mailbox.request(caller, OpId(id), put(bytes), answerer)
     }
 
-    /// The numbers of the requests that are taken next; `None` stands for anything else.
+    /// Takes up to `max` items, and returns their request IDs. `None` stands for mail that is not a request.
     fn next(mailbox: &Mailbox, max: usize) -> Vec<Option<u64>> {
         let mut taken = VecDeque::new();
         mailbox.take(&mut taken, max, None);
@@ -489,7 +491,7 @@ mod tests {
         assert_eq!(next(&mailbox, 4), [None, None, Some(0), Some(100)]);
         mailbox.cancel(greedy, OpId(1));
         assert_eq!(next(&mailbox, 4), [None, Some(2), Some(101), Some(3)]);
-        // One that was taken already: the replica has to be told.
+        // The driver has already taken this request, so the replica must be notified.
         mailbox.cancel(greedy, OpId(3));
         assert_eq!(next(&mailbox, 2), [None, Some(4)]);
     }
@@ -549,7 +551,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        // Also one that is longer than all the room gets in, alone.
+        // A message that exceeds the total capacity is also admitted, but only into an empty queue.
         for (bytes, must_wait) in [(ROOM / 2, false), (ROOM * 2, true), (ROOM / 2, true)] {
             let next = mailbox.received(envelope.clone(), bytes);
             let mut next = std::pin::pin!(next);

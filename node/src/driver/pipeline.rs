@@ -37,20 +37,20 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
-/// How far groups have come. Numbers only grow.
+/// The progress of groups through the pipeline. The numbers only increase.
 #[derive(Debug, Default)]
 pub(super) struct GroupProgress {
     /// The newest group that has left the commit stage, durable or failed.
     pub(super) committed: AtomicU64,
     /// The newest group that is durable.
     pub(super) durable: AtomicU64,
-    /// The newest group of which everything was said, or refused.
+    /// The newest group whose outputs have all been sent or failed.
     pub(super) released: AtomicU64,
-    /// The store sequence in the small file.
+    /// The store sequence in the sequence file.
     pub(super) sequence: AtomicU64,
-    /// The newest group during which something that may carry a write left before the group was durable.
+    /// The newest group during which a message that may carry a write was sent before the group was durable.
     pub(super) leaked: AtomicU64,
-    /// Set when the driver is dropped without being stopped: nothing more is carried out.
+    /// Set when the driver is dropped without being stopped. No further effects are executed.
     pub(super) abandoned: AtomicBool,
     /// Set when a commit thread has panicked or the driver was abandoned. No further group is handled.
     pub(super) broken: AtomicBool,
@@ -61,7 +61,7 @@ pub(super) struct GroupProgress {
 }
 
 impl GroupProgress {
-    /// Records a failure unless its life has failed already, and tells which one counts.
+    /// Records a failure unless its life has already failed, and returns the failure that applies.
     fn fail(&self, failure: Failure, mailbox: &Mailbox) -> Failure {
         let mut slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         match &*slot {
@@ -97,7 +97,7 @@ impl GroupProgress {
     }
 }
 
-/// What the driver thread and both stages need.
+/// The state that the driver thread shares with both stages.
 #[derive(Clone)]
 pub(super) struct PipelineShared {
     pub(super) node: NodeId,
@@ -109,13 +109,13 @@ pub(super) struct PipelineShared {
     pub(super) rules: DiskRules,
 }
 
-/// The way of a group to the disk and out. Dropping it lets the threads end after the queued groups.
+/// The commit and release stages. Dropping the pipeline lets its threads end after the queued groups.
 pub(super) struct Pipeline {
     stages: Arc<Stages>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// A group, and where it has tips the store as it was right after it.
+/// A group that has left the commit stage. If it has tips, it comes with a snapshot taken right after its commit.
 type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
 
 struct Stages {
@@ -144,7 +144,7 @@ impl Queues {
 }
 
 impl Pipeline {
-    /// Starts both threads. `newest` is the store's sequence, of which all is durable.
+    /// Starts both threads. `newest` is the current store sequence, which must be durable.
     pub(super) fn start(
         around: &PipelineShared,
         sequence: SequenceFile,
@@ -381,7 +381,7 @@ impl Releaser {
         }
         let now = Instant::now();
         if *self.write_at.get_or_insert(now + SEQUENCE_SYNC_INTERVAL) <= now {
-            // After a failure the file only stays behind. The next vote meets the failure.
+            // If this fails, the file only stays behind. The next vote retries the write and reports the failure.
             let _ = self.write_sequence();
             self.write_at = None;
         }
@@ -428,7 +428,7 @@ impl Releaser {
         }
     }
 
-    /// Brings the small file up to what the store holds durably.
+    /// Writes the newest durable store sequence to the sequence file.
     fn write_sequence(&mut self) -> Result<(), Arc<str>> {
         if self.newest <= self.file.current() {
             return Ok(());

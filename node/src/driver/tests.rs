@@ -22,12 +22,12 @@ use super::*;
 use crate::limits::{DISK_FULL_RETRY, GROUP_BYTES_MAX, STATUS_INTERVAL};
 use crate::store::{self, Engine, Options, Stats, StoreError, View, VisitEach};
 
-/// What the disk does.
+/// The simulated behavior of the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Disk {
     Works,
     Hangs,
-    /// So many bytes are left beside the reserve.
+    /// This many bytes are free in addition to the reserve.
     Full(u64),
     FailsToSync,
     /// Reads fail with this error number.
@@ -36,10 +36,10 @@ enum Disk {
     DamagesRows,
 }
 
-/// A store on a disk that does what it is told.
+/// A store on a disk that the test controls.
 struct TestStore {
     inner: Arc<dyn Store>,
-    /// What a power cut leaves.
+    /// The data that survives a power cut.
     durable: Mutex<Box<dyn View>>,
     disk: Mutex<Disk>,
     changed: Condvar,
@@ -68,7 +68,7 @@ impl TestStore {
         self.changed.notify_all();
     }
 
-    /// The store after a power cut: what was applied and not synced is gone.
+    /// Returns the store as it would be after a power cut, without the writes that were not synced.
     fn after_power_cut(&self) -> Arc<TestStore> {
         let left = TestStore::new();
         let durable = self.durable.lock().unwrap();
@@ -181,7 +181,7 @@ impl Store for TestStore {
         let applied = self.inner.snapshot()?;
         let hangs = |disk: &mut Disk| *disk == Disk::Hangs;
         let disk = self.disk.lock().unwrap();
-        // Bounded, so that a test that fails meanwhile ends.
+        // The wait is bounded, so that a failing test still ends.
         let patience = Duration::from_secs(10);
         let disk = self.changed.wait_timeout_while(disk, patience, hangs);
         let disk = disk.unwrap().0;
@@ -208,7 +208,7 @@ impl Store for TestStore {
     }
 }
 
-/// Remembers what left the node.
+/// Records the messages that the node has sent.
 #[derive(Default)]
 struct Said(watch::Sender<Vec<Envelope>>);
 
@@ -269,7 +269,7 @@ fn config() -> Config {
     }
 }
 
-/// The store sequence as the store has it, durable or not.
+/// The store sequence in the store, whether or not it is durable.
 fn stored_sequence(fixture: &Fixture) -> u64 {
     let opened = Opened {
         incarnation: 7,
@@ -372,7 +372,7 @@ async fn get(driver: &DriverHandle, key: &str, level: Level) -> Result<Option<By
     }
 }
 
-/// Whether it is still not there after everything that needs no disk had its time.
+/// Whether the future is still pending after enough time for all work that does not need the disk.
 async fn is_waiting<T>(future: &mut (impl Future<Output = T> + Unpin)) -> bool {
     let patience = Duration::from_millis(100);
     tokio::time::timeout(patience, future).await.is_err()
@@ -521,7 +521,7 @@ async fn the_sequence_file_is_never_ahead_of_what_the_disk_holds() {
     let driver = fixture.start();
     let handle = driver.handle();
     put(&handle, "settled", Level::Strong).await.unwrap();
-    // The end of the driver's work on that put, and of the file's own interval.
+    // Wait until the driver has finished that put and the periodic write of the sequence file has caught up.
     until(&handle, |_| {
         fixture.sequence().current() == stored_sequence(&fixture)
     })
@@ -547,7 +547,7 @@ async fn after_a_failed_sync_only_eventual_reads_are_served() {
     let refused = put(&handle, "lost", Level::Eventual).await.unwrap_err();
     assert_eq!(refused.applied, Applied::Maybe);
     assert_eq!(refused.reason, Reason::StoreFailed);
-    // The disk seems to work again, but nobody can tell what it holds.
+    // The disk seems to work again, but its contents are unknown.
     fixture.store.set(Disk::Works);
     until(&handle, |driver| driver.condition() != Condition::Serving).await;
     assert!(matches!(handle.condition(), Condition::DiskFailed(_)));
@@ -584,7 +584,7 @@ async fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_space() {
     );
     let start = handle.status().start;
 
-    // Space for a small write, but not for a whole group: it would be full again at once.
+    // There is space for a small write but not for a full group, so the node must not resume yet.
     fixture.store.set(Disk::Full(GROUP_BYTES_MAX as u64 - 1));
     tokio::time::sleep(DISK_FULL_RETRY + STATUS_INTERVAL).await;
     assert_eq!(handle.condition(), Condition::DiskFull);
@@ -680,7 +680,7 @@ async fn the_power_is_cut(mut fixture: Fixture) {
         while keys.len() < 20 {
             keys.push(count.recv().await.unwrap());
         }
-        // Half of the time the power goes between a batch and its sync.
+        // In half of the rounds, the power fails between a batch and its sync.
         if round % 2 == 0 {
             fixture.store.set(Disk::FailsToSync);
         }
@@ -733,7 +733,7 @@ async fn a_view_shows_nothing_that_a_power_cut_takes_back() {
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "pending", Level::Eventual));
     assert!(is_waiting(&mut write).await);
-    // It is in the store already, and not yet on the disk.
+    // The write is applied to the store, but not yet synced.
     let mut view = Box::pin(handle.view());
     assert!(is_waiting(&mut view).await, "shows what is not durable");
     fixture.store.set(Disk::Works);

@@ -26,19 +26,19 @@ use crate::limits::{PAGE_BYTES_MAX, TIP_IDLE};
 use crate::store::View;
 use crate::store::overlay::{Overlay, Pending};
 
-/// What is listened to: a keyspace, at a level.
+/// The keyspace and level that a listener follows.
 pub(crate) type ChangeSource = (KeyspaceId, ChangeLevel);
 
-/// The newest tip, or why there is none; `None` before the first.
+/// The newest tip, or the error that prevents tips. `None` before the first tip.
 pub(crate) type NewestTip = Option<Result<Arc<Tip>, Refusal>>;
 
-/// How far changes can be told, and from what.
+/// The timestamps up to which changes can be delivered, and the snapshot to read them from.
 pub(crate) struct Tip {
     pub(crate) resolved: Resolved,
-    /// When those were taken, on the monotonic clock.
+    /// When the timestamps were taken, on the monotonic clock.
     at: Duration,
     view: Arc<dyn View>,
-    /// About so many bytes a page has.
+    /// The approximate size limit of a page, in bytes.
     room: usize,
 }
 
@@ -49,15 +49,16 @@ impl fmt::Debug for Tip {
 }
 
 impl Tip {
-    /// How stale it is by now: a driver that hangs leaves its last one standing.
+    /// The current staleness. It includes the age of the tip, because a driver that hangs does not replace its last
+    /// tip.
     pub(crate) fn staleness(&self, now: Now) -> Option<Duration> {
         Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
     }
 
-    /// The same for a share of a page, which ends at some times at the latest.
+    /// Returns this tip limited to the timestamps `until`, for one node's share of a page.
     pub(crate) fn between(&self, from: &Context, until: &Context, room: usize) -> Arc<Tip> {
         let mut resolved = self.resolved.between(from, until);
-        // It is as much older as it ends sooner.
+        // A tip that ends earlier is staler by the same amount.
         let sooner = self.resolved.times.iter();
         let sooner =
             sooner.map(|(region, it)| it.ms().saturating_sub(resolved.times.get(region).ms()));
@@ -72,7 +73,7 @@ impl Tip {
         })
     }
 
-    /// One page of changes. May wait for the disk.
+    /// Reads one page of changes. May wait for the disk.
     pub(crate) fn read(
         &self,
         from: (&Cursor, &Filter),
@@ -86,7 +87,7 @@ impl Tip {
         self.with_store(|store| changes::read_log(store, &self.resolved, from, self.room))
     }
 
-    /// The rows that end by themselves. Reads all, for as long as somebody holds `by`.
+    /// Finds the rows that expire. Scans all rows, but stops once `by` has no strong reference.
     pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
         self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))
     }
@@ -96,7 +97,7 @@ impl Tip {
     }
 }
 
-/// Resolved times on their way to a listener.
+/// Resolved timestamps that wait for their group to become durable.
 #[derive(Debug)]
 pub(super) struct PendingTip {
     to: watch::Sender<NewestTip>,
@@ -105,7 +106,7 @@ pub(super) struct PendingTip {
 }
 
 impl PendingTip {
-    /// Says them, with the store as it was after their group.
+    /// Publishes the timestamps, together with the snapshot that was taken after their group.
     pub(super) fn say(self, view: &Result<Arc<dyn View>, Refusal>) {
         let tip = self.resolved.and_then(|resolved| {
             let view = view.clone()?;
@@ -125,16 +126,16 @@ impl PendingTip {
 struct Listener {
     source: ChangeSource,
     to: watch::Sender<NewestTip>,
-    /// The times that it was told last, and when it is told again though no entry lies between.
+    /// The timestamps that were last sent. At `idle_until`, a new tip is sent even if it covers no new entry.
     told: Context,
     idle_until: Duration,
 }
 
-/// Who wants tips.
+/// The subscribers to tips.
 #[derive(Default)]
 pub(super) struct Listeners {
     all: Vec<Listener>,
-    /// Whether a step may have moved resolved times since they were looked at.
+    /// Whether a step may have advanced the resolved timestamps since the last check.
     pub(super) may_have_moved: bool,
 }
 
@@ -152,12 +153,12 @@ impl Listeners {
         self.all.is_empty()
     }
 
-    /// Whether anybody is left who does not wait for the stable time: that gains nothing by quick heartbeats.
+    /// Whether any listener uses a level other than `stable`. Faster heartbeats do not help that level.
     pub(super) fn are_eager(&self) -> bool {
         self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
     }
 
-    /// What is to be said with the group that holds all steps so far.
+    /// Returns the tips to publish with the group that completes all steps so far.
     pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<PendingTip> {
         self.all.retain(|it| !it.to.is_closed());
         let may_have_moved = std::mem::take(&mut self.may_have_moved);
@@ -186,7 +187,7 @@ impl Listeners {
         self.all.iter_mut().filter_map(due).collect()
     }
 
-    /// There are no tips while the disk fails.
+    /// Sends an error to all listeners, because there are no tips during a disk failure.
     pub(super) fn refuse(&mut self, why: &Refusal) {
         self.all.retain(|it| !it.to.is_closed());
         for listener in &self.all {

@@ -35,16 +35,16 @@ use crate::mutant::DiskMutant;
 use crate::store::StoreError;
 use crate::store::overlay::{Overlay, Pending};
 
-/// A tick comes at least this often, whatever the core asked for.
+/// The longest time without a step, regardless of the wake-up time that the core requested.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether the pipeline has let go of the store while reads wait for that.
+/// How often to check whether the pipeline has drained, while deferred reads wait for that.
 const DEFERRED_PATIENCE: Duration = Duration::from_millis(1);
 
-/// No record is ever kept under this key. Deleting it asks the store whether there is space.
+/// A key that never holds a record. Deleting it tests whether the store accepts writes.
 const PROBE_KEY: &[u8] = b"\xffprobe";
 
-/// Where the replica comes from.
+/// The replica, and the values that are needed to reopen it.
 pub(super) struct ReplicaOrigin {
     pub(super) replica: Replica,
     pub(super) config: Config,
@@ -62,9 +62,9 @@ enum Input {
     Task(BackgroundTask),
 }
 
-/// What the driver's thread owns.
+/// The state of the driver thread.
 pub(super) struct Turns {
-    /// `None` only while it can not be opened after a failure.
+    /// `None` only after a failure, until the replica has been reopened.
     replica: Option<Replica>,
     config: Config,
     opened: Opened,
@@ -83,29 +83,29 @@ pub(super) struct Turns {
     flushes: VecDeque<(Ticket, oneshot::Sender<()>)>,
     /// The mailbox capacity of the peer messages that were handled in this turn.
     freed_room: usize,
-    /// The group that grows.
+    /// The group that collects the effects of new steps.
     open: Group,
-    /// Requests somebody waits for and that have no outcome yet.
+    /// The requests that have a waiting caller and no outcome yet.
     waiting: BTreeMap<OpId, OpenRequest>,
     listeners: Listeners,
-    /// Whether the replica was told that somebody listens.
+    /// Whether the replica has been told that change streams are listening.
     is_listening: bool,
-    /// Peers whose link stands.
+    /// The peers whose link is up.
     links: BTreeSet<NodeId>,
-    /// The configuration by which the topology of `config` was made, if it is not that of the file.
+    /// The configuration that supplied the topology in `config`, unless the topology came from the file.
     configuration: Option<Arc<Configuration>>,
-    /// What the node said to itself without having to wait.
+    /// Messages from the node to itself that did not have to wait for a sync.
     to_self: VecDeque<Envelope>,
-    /// Set while writes are refused.
+    /// Set while writes are rejected.
     failure: Option<Failure>,
-    /// Reads that came between a failure and the replica that is opened to serve them: some milliseconds.
+    /// Reads that arrived after a failure and wait for the replica to be reopened, which takes some milliseconds.
     deferred: Vec<(OpId, Request, OpenRequest)>,
     wake: Option<Duration>,
     stepped_at: Duration,
     publish_at: Duration,
-    /// When a replica to read with is opened at the earliest.
+    /// The earliest time for the next attempt to reopen the replica for reads.
     reopen_at: Duration,
-    /// When it is tried at the earliest whether the trouble has passed.
+    /// The earliest time for the next probe of the disk.
     retry_at: Duration,
     effects: Vec<Effect>,
     stopping: bool,
@@ -154,13 +154,13 @@ impl Turns {
         }
     }
 
-    /// Runs until told to stop.
+    /// Runs the loop until the driver is stopped.
     pub(super) fn run(mut self) {
         let mut mail = VecDeque::new();
         self.step(Event::Started);
         while !self.stopping {
             self.hand_over();
-            // A full group that can not be handed over yet holds back everything behind it.
+            // While a full group cannot be handed over, take no further events.
             let room = if self.open.is_full() {
                 0
             } else {
@@ -171,7 +171,7 @@ impl Turns {
                 .take(&mut mail, room, Some(self.patience()));
             let progress = &self.around.progress;
             let durable = progress.durable.load(Ordering::Acquire);
-            // A vote counts when the small file knows of it, too: what rests on it is not shown before.
+            // A vote also needs the sequence file, so writes stay pending until their group is released.
             let released = progress.released.load(Ordering::Acquire);
             let prefetch = &mut self.prefetch;
             let stored = |family, key: &[u8], value| prefetch.written(family, key, value);
@@ -199,7 +199,7 @@ impl Turns {
         self.finish();
     }
 
-    /// How long nothing has to happen if nobody says anything.
+    /// How long the driver may sleep if no mail arrives.
     fn patience(&self) -> Duration {
         let can_resume = self.prefetch.may_be_ready() && !self.open.is_full();
         if can_resume || !self.to_self.is_empty() || !self.tasks.is_empty() {
@@ -353,7 +353,7 @@ impl Turns {
             Event::Listening(listens) => self.is_listening = *listens,
             // The core has not seen the request.
             Event::Cancelled { id } if self.prefetch.cancel(*id).is_some() => return,
-            // Answered already.
+            // The request has already been answered.
             Event::Cancelled { id } if self.waiting.remove(id).is_none() => return,
             _ => {}
         }
@@ -371,7 +371,7 @@ impl Turns {
         self.step_with(Input::Event(event));
     }
 
-    /// One step, and its effects.
+    /// Runs one step and handles its effects.
     fn step_with(&mut self, input: Input) {
         let Some(replica) = &mut self.replica else {
             return;
@@ -389,14 +389,14 @@ impl Turns {
         };
         self.stepped_at = at.monotonic;
         if let Some(error) = unread {
-            // The core took it for damage: nothing of what it decided on that is carried out.
+            // The core mistook the failed read for damaged data, so discard all effects of the step.
             self.effects.clear();
             return self.on_failed(self.unreadable(&error));
         }
         self.carry_out(touched);
     }
 
-    /// Sorts the effects of one step: now, or with the group.
+    /// Executes each effect of one step immediately, or adds it to the open group.
     fn carry_out(&mut self, touched: bool) {
         let mut effects = std::mem::take(&mut self.effects);
         let wrote = effects
@@ -446,7 +446,7 @@ impl Turns {
 
     fn send(&mut self, free: bool, to: NodeId, envelope: Envelope) {
         let progress = &self.around.progress;
-        // What another node said waits for nothing that is under way here.
+        // A relayed message does not depend on this node's pending writes.
         let free = free || matches!(envelope.message, Message::Relayed(_));
         let at_once = free
             && match claim(&envelope.message) {
@@ -551,7 +551,7 @@ impl Turns {
         std::mem::replace(&mut self.open, next)
     }
 
-    /// Lets the group that is about to be handed on say how far its steps have resolved what somebody listens to.
+    /// Adds the tips that are due to the open group, just before the group is handed over.
     fn add_tips(&mut self) {
         if self.listeners.is_empty() && !self.is_listening {
             return;
@@ -574,7 +574,7 @@ impl Turns {
         let at = now().monotonic;
         let due = self.wake.is_some_and(|wake| wake <= at) || self.stepped_at + TICK_AT_LEAST <= at;
         if due && self.failure.is_none() {
-            // The replica says once when it wants to be woken: what is not due yet still holds.
+            // The replica requests each wake-up only once, so keep a wake-up time that is still in the future.
             self.wake = self.wake.filter(|wake| *wake > at);
             self.step(Event::Tick);
         }
@@ -595,7 +595,7 @@ impl Turns {
         }
     }
 
-    /// Refuses everything open, and waits until everything else is durable and said.
+    /// Rejects all open requests, and waits until all remaining groups are durable and released.
     fn finish(mut self) {
         for answerer in self.around.mailbox.close() {
             let _ = answerer.send(Err(stopping(Applied::No)));
@@ -631,9 +631,9 @@ impl Turns {
     }
 }
 
-/// Bad days.
+/// Disk failures and recovery.
 impl Turns {
-    /// Ends the life of the replica: everything stepped and not durable is gone.
+    /// Ends the life of the replica, and discards all effects that are not yet durable.
     fn on_failed(&mut self, failure: Failure) {
         if failure.life != self.open.life || self.failure.is_some() {
             return;
@@ -666,8 +666,8 @@ impl Turns {
         }
     }
 
-    /// What it means that a step could not read. Nothing of the group that grows was handed on, so nothing of
-    /// it is applied; what was handed on before stays good.
+    /// The failure for a step that could not read. The open group has not been handed over, so none of its writes is applied.
+    /// Earlier groups are not affected.
     fn unreadable(&self, error: &StoreError) -> Failure {
         Failure {
             life: self.open.life,
@@ -680,7 +680,7 @@ impl Turns {
         }
     }
 
-    /// Tells everybody, and the log once for every change.
+    /// Logs and publishes a change of the node's condition.
     fn set_condition(&mut self, condition: Condition) {
         match &condition {
             Condition::Serving => {
@@ -708,12 +708,12 @@ impl Turns {
         self.publish_at = Duration::ZERO;
     }
 
-    /// Whether a replica to read with is opened as soon as the pipeline has let go of the store.
+    /// Whether the replica will be reopened for reads as soon as the pipeline has drained.
     fn is_settling(&self) -> bool {
         self.replica.is_none() && self.reopen_at == Duration::ZERO
     }
 
-    /// Serves the reads that waited for a replica to read with, or refuses them when there is none.
+    /// Serves the reads that waited for the replica to be reopened, or rejects them if reopening failed.
     fn serve_deferred(&mut self) {
         if self.deferred.is_empty() || self.is_settling() {
             return;
@@ -732,7 +732,7 @@ impl Turns {
         }
     }
 
-    /// Serves a read at level eventual that may be stale from what the store holds, and refuses everything else.
+    /// Serves an eventual read without a staleness bound from the store. Rejects all other requests.
     fn read_only(
         &mut self,
         failure: &Failure,
@@ -754,7 +754,7 @@ impl Turns {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Reply { id: of, result, .. } if of == id => outcome = Some(result),
-                // Nothing is written or sent while the disk does not take it.
+                // Nothing is written or sent during a disk failure.
                 _ => {}
             }
         }
@@ -766,12 +766,12 @@ impl Turns {
         }
     }
 
-    /// After a failure: opens a replica to read with, and starts anew when the trouble has passed.
+    /// After a failure, reopens the replica for reads, and begins a new life once the disk works again.
     fn recover(&mut self) {
         let Some(failure) = &self.failure else {
             return;
         };
-        // Until then the pipeline may still change the store.
+        // Wait for the pipeline to drain, because it may still change the store.
         let released = self.around.progress.released.load(Ordering::Acquire);
         if released + 1 != self.open.number {
             return;
@@ -794,7 +794,7 @@ impl Turns {
         }
     }
 
-    /// A replica as the store has it. An error says whether it may work later.
+    /// Opens a replica from the store. The error is `true` if a later attempt may succeed.
     fn reopen(&self) -> Result<Replica, bool> {
         let overlay = Overlay::new(&*self.around.store, &self.pending);
         let config = self.config.clone();
@@ -805,8 +805,8 @@ impl Turns {
         })
     }
 
-    /// Whether the store takes writes again: a whole group of them, or the next large one would end the new
-    /// life as soon as it began.
+    /// Tests whether the store accepts writes again. It must have space for a full group, or the next large group would end the new
+    /// life immediately.
     fn probe(&self) -> Result<(), StoreError> {
         let store = &self.around.store;
         store.room_for(GROUP_BYTES_MAX as u64)?;
@@ -818,11 +818,11 @@ impl Turns {
         store.sync()
     }
 
-    /// Starts anew, as after a restart of the node.
+    /// Begins a new life of the replica, as after a restart of the node.
     fn begin_new_life(&mut self) {
         match (self.next_start)() {
             Ok(start) => self.opened.start = start,
-            // Tried again with the next probe.
+            // The next probe retries this.
             Err(error) => {
                 tracing::warn!(%error, "cannot update the start counter in the identity file after a disk error; retrying");
                 return;
@@ -830,7 +830,7 @@ impl Turns {
         }
         match self.reopen() {
             Ok(replica) => self.replica.insert(replica).defer_bookkeeping(),
-            // Tried again with the next probe.
+            // The next probe retries this.
             Err(true) => return,
             Err(false) => return self.give_up("cannot reopen the store"),
         }
@@ -845,7 +845,7 @@ impl Turns {
         }
     }
 
-    /// Trouble that could have passed became a failed disk.
+    /// Turns a temporary failure into one that lasts until the node is restarted.
     fn give_up(&mut self, cause: &str) {
         let cause: Arc<str> = cause.into();
         self.set_condition(Condition::DiskFailed(Arc::clone(&cause)));

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family, Reader};
 
-/// A reader whose scans end early when nobody wants the result any more. What they gave until then is not all, but
-/// nobody is there to take it for that.
+/// A reader whose scans end early when the caller stops waiting. The result is then incomplete, which is safe
+/// because it is never used.
 pub(super) struct CancellableReader<'a> {
     pub(super) reader: &'a dyn Reader,
-    /// Gone when nobody waits.
+    /// Has no strong reference once the caller has stopped waiting.
     pub(super) by: Weak<()>,
 }
 
@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    /// Rows without end.
+    /// A reader with an endless number of rows.
     struct Endless;
 
     impl Reader for Endless {

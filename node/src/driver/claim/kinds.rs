@@ -146,7 +146,8 @@ fn relayed() -> Message {
     }))
 }
 
-/// The kind after this one: a new kind has to be given its place here, and is tested then.
+/// Returns an example of the next kind of message. A new kind does not compile until it is added here, so it gets
+/// tested.
 fn next(message: &Message) -> Option<Message> {
     let (vote, ballot, origin, shard) = (vote(), Ballot::ZERO, ORIGIN, SHARD);
     Some(match message {
@@ -261,7 +262,7 @@ fn next(message: &Message) -> Option<Message> {
     })
 }
 
-/// As [`next`], of what comes in pages.
+/// Continues [`next`] for the messages that come in pages.
 fn next_of_pages(message: &Message) -> Option<Message> {
     let (ballot, shard) = (Ballot::ZERO, SHARD);
     Some(match message {

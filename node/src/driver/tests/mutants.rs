@@ -1,10 +1,10 @@
-//! Each broken rule of the way to the disk is seen by a test.
+//! Checks that the driver's tests detect each disk mutant.
 
 use super::peers::{a_repeated_entry_is_acknowledged, pair};
 use super::{tips, *};
 use crate::mutant::DiskMutant;
 
-/// Whether a scenario fails: it panics.
+/// Whether a scenario panics when the mutant is active.
 fn fails<F: Future<Output = ()>>(
     mutant: DiskMutant,
     config: Config,

@@ -1,4 +1,4 @@
-//! What a peer is told, and when: the peer is played by the test.
+//! Tests of when messages to a peer are sent. The test acts as the peer.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
@@ -13,7 +13,7 @@ use super::*;
 
 pub(super) const PEER: NodeId = NodeId(1);
 
-/// Two nodes: one region with both, or a region each.
+/// A cluster of two nodes, in one region if `near` is set and otherwise in two regions.
 pub(super) fn pair(near: bool) -> Config {
     let regions: Vec<_> = match near {
         true => vec![(RegionId(0), vec![NodeId(0), PEER])],
@@ -50,7 +50,7 @@ pub(super) fn from_peer(message: Message) -> Envelope {
     }
 }
 
-/// A push of one entry of the peer's own log.
+/// An `Append` message with one entry of the peer's own log.
 pub(super) fn pushed(seq: u64) -> Envelope {
     let row = row("pushed");
     let origin = Origin {
@@ -91,7 +91,7 @@ pub(super) fn pushed(seq: u64) -> Envelope {
 }
 
 impl Said {
-    /// How often each kind of message left.
+    /// The number of sent messages of a kind.
     pub(super) fn count(&self, kind: &str) -> usize {
         count(&self.0.borrow(), kind)
     }
@@ -100,7 +100,7 @@ impl Said {
     pub(super) async fn wait_for(&self, kind: &str) {
         let mut said = self.0.subscribe();
         let left = said.wait_for(|said| count(said, kind) > 0);
-        // Generous: what counts is that it comes. Bounded, so that a test that fails ends.
+        // The timeout is generous, and exists only so that a failing test ends.
         let left = tokio::time::timeout(Duration::from_secs(60), left)
             .await
             .is_ok();
@@ -119,7 +119,7 @@ fn count(said: &[Envelope], kind: &str) -> usize {
     said.iter().filter(|e| e.message.name() == kind).count()
 }
 
-/// The newest log entries are stepped, and only the disk is missing.
+/// Waits until the replica has applied this many log entries, which may not be durable yet.
 async fn applied(handle: &DriverHandle, entries: u64) {
     until(handle, |driver| driver.status().entries_applied >= entries).await;
 }
@@ -140,7 +140,7 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
         handle.received(entry.clone(), 0).await;
     }
     applied(&handle, 1).await;
-    // What asks and claims nothing does not wait for the disk, and shows that the rest was stepped.
+    // A pull claims nothing, so it does not wait for the disk. It proves that the earlier messages were stepped.
     handle.received(pushed(9), 0).await;
     fixture.said.wait_for("pull").await;
     assert_eq!(fixture.said.count("acknowledge"), 0, "before the sync");
@@ -156,7 +156,7 @@ async fn an_own_entry_is_not_sent_again_before_its_sync() {
     let handle = driver.handle();
     handle.link_up(PEER);
     fixture.said.wait_for("heartbeat").await;
-    // Nothing is pushed before the neighbour has confirmed the store.
+    // The node pushes no entries until the other replica has confirmed its store.
     let answer = Message::StartAnswer {
         seen: 0,
         seen_start: 1,
@@ -167,8 +167,8 @@ async fn an_own_entry_is_not_sent_again_before_its_sync() {
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
     assert!(is_waiting(&mut write).await);
-    // Longer than the pause between two heartbeats, with which entries are sent again. The traffic keeps the
-    // clock's bound fresh, so that the step which sends again writes nothing itself.
+    // Wait longer than the heartbeat interval, after which entries are resent. The traffic keeps the clock's bound
+    // current, so that the step that resends writes nothing itself.
     for _ in 0..130 {
         handle.received(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -184,7 +184,7 @@ async fn a_forwarded_write_is_answered_after_its_sync_also_when_it_is_asked_agai
     let fixture = Fixture::with(pair(false));
     let driver = fixture.start();
     let handle = driver.handle();
-    // What a peer's first word makes a node write down is durable before the disk hangs.
+    // A peer's first message causes writes. Let them become durable before the disk hangs.
     handle.received(from_peer(Message::StartAsk), 0).await;
     fixture.said.wait_for("start_answer").await;
     fixture.store.set(Disk::Hangs);

@@ -1,4 +1,4 @@
-//! What readers of changes are told, and when.
+//! Tests of the tips that change streams receive, and of their timing.
 
 use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
@@ -13,7 +13,7 @@ pub(super) fn with_history() -> Config {
     config
 }
 
-/// How many changes the newest tip has.
+/// The number of changes that the newest tip covers.
 fn told(tips: &watch::Receiver<NewestTip>) -> usize {
     let Some(Ok(tip)) = tips.borrow().clone() else {
         return 0;
