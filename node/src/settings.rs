@@ -77,15 +77,15 @@ pub use self::topology::{
 use self::units::Size;
 pub use self::units::Span;
 
-/// Whether a node without data serves nothing until its peers have told it a configuration that names it.
+/// Whether a node without data waits for a configuration that includes it before it serves requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Join {
-    /// No: it begins with its topology file.
+    /// The node does not wait. It starts with its topology file.
     #[default]
     No,
-    /// Yes, and its topology file says where they are.
+    /// The node waits, and finds its peers in its topology file.
     File,
-    /// Yes, and it has its first topology from the node at this URL.
+    /// The node waits, and fetches its first topology from the node at this URL.
     Url(String),
 }
 
@@ -102,20 +102,20 @@ impl FromStr for Join {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
-    /// One line of text each.
+    /// One line of text per event.
     #[default]
     Text,
-    /// One JSON object each.
+    /// One JSON object per event.
     Json,
 }
 
-/// Whether the console and the HTTP gateway are served beside metrics. Nobody has to say there who they are.
+/// Whether the metrics address also serves the console and the HTTP gateway. Without certificates, they require no authentication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Console {
-    /// Where only this machine can ask.
+    /// Only if the address is a loopback address.
     #[default]
     Local,
     /// Always.
@@ -125,7 +125,7 @@ pub enum Console {
 }
 
 impl Console {
-    /// Whether they are served on this address.
+    /// Whether the console and the gateway are served on this address.
     pub fn is_served_on(self, address: IpAddr) -> bool {
         match self {
             Console::Local => address.is_loopback(),
@@ -135,89 +135,89 @@ impl Console {
     }
 }
 
-/// Who may speak plain text to a node that has certificates.
+/// Which plaintext connections a node with certificates accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Plain {
-    /// Who is on this machine, and no node.
+    /// Only clients on this machine, and no peers.
     #[default]
     Local,
-    /// Everybody: while a cluster moves to TLS, or back.
+    /// All connections. Use this while a cluster migrates to or from TLS.
     Accept,
 }
 
-/// What a node is told. Checked: see [`Settings::load`].
+/// The settings of a node. [`Settings::load`] validates them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// This node's name; the topology has it.
+    /// This node's name, which must be in the topology.
     pub node: String,
-    /// Where everything it keeps lies.
+    /// The directory that holds all of the node's data.
     pub data_dir: PathBuf,
     /// Where clients connect. Port 0 lets the operating system choose.
     pub listen: SocketAddr,
     /// Where the other nodes connect.
     pub peer_listen: SocketAddr,
-    /// Where metrics are served; `None` = nowhere.
+    /// The address for metrics, or `None` to disable them.
     pub metrics_listen: Option<SocketAddr>,
     /// Whether the console and the HTTP gateway are served there, too.
     pub console: Console,
-    /// Where this node's certificates lie; `None` = no TLS.
+    /// The directory with this node's certificates, or `None` to disable TLS.
     pub certs: Option<PathBuf>,
-    /// Who may do without TLS where there are certificates.
+    /// Which connections may skip TLS if the node has certificates.
     pub plain: Plain,
-    /// Who keeps the key under which the store is encrypted; `None` = it is not.
+    /// The key provider for encryption at rest, or `None` for an unencrypted store.
     pub keys: Option<Provider>,
     /// The storage engine.
     pub engine: Engine,
-    /// Writes are kept for nodes that are away up to so many bytes, all together.
+    /// The total size limit of the log entries that are retained for unreachable nodes, in bytes.
     pub log_bytes: u64,
-    /// They are kept for so long at most.
+    /// The longest time for which those log entries are retained.
     pub log_age: Duration,
-    /// For so long changes can be read again.
+    /// How long the change history is retained.
     pub history: Duration,
-    /// They take so many bytes at most, all keyspaces together.
+    /// The size limit of the change history of all keyspaces, in bytes.
     pub history_bytes: u64,
     /// The newest format that is written; `None` for the newest that all nodes read.
     pub format_max: Option<u8>,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// What is logged, as a `tracing` filter.
+    /// The log filter, in the syntax of `tracing`.
     pub log_level: String,
-    /// The OpenTelemetry collector that is sent spans over gRPC; `None` = nobody.
+    /// The OpenTelemetry collector that receives spans over gRPC, or `None` to disable tracing.
     pub traces: Option<String>,
     /// Whether server reflection is served.
     pub reflection: bool,
-    /// The whole cluster.
+    /// The topology of the cluster.
     pub topology: TopologySettings,
-    /// Which of its keyspaces are restricted, parts, encrypted, or read-only somewhere.
+    /// The residency, parts, encryption and read-only regions of the keyspaces.
     pub protections: Protections,
-    /// Which of its regions serve no client.
+    /// The regions that do not serve clients.
     pub witnesses: BTreeSet<String>,
     /// Whether the topology was fetched from another node. No operator keeps that file up to date, so it has no drift.
     pub is_fetched: bool,
     /// Addresses that replace the topology's when dialling a peer, by its name.
     pub dial: BTreeMap<String, String>,
-    /// Whether a damaged or shortened store is put aside and refilled from the peers. A flag only, never
-    /// kept in a file: it is a decision about one start.
+    /// Whether to set a damaged or truncated store aside and rebuild it from the peers. This is only a flag and not a
+    /// file setting, because it applies to one startup.
     pub rebuild: bool,
-    /// Whether it is a new node of a running cluster.
+    /// Whether the node is joining a running cluster.
     pub join: Join,
-    /// The region that it joins by a URL.
+    /// The region of a node that joins by URL.
     pub region: Option<String>,
-    /// The host at which others dial it then; `None` for the addresses that it listens on.
+    /// The host at which others reach a node that joins by URL. `None` means the addresses that it listens on.
     pub advertise: Option<String>,
 }
 
-/// Settings, and where each came from.
+/// Settings, and the source of each value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loaded {
     /// The values.
     pub settings: Settings,
-    /// Name, text and origin of each, in the order of [`FIELDS`].
+    /// The name, text and origin of each setting, in the order of [`FIELDS`].
     pub origins: Vec<(&'static str, String, Origin)>,
 }
 
 impl Settings {
-    /// Settings of one node of `topology` with every other value at its default: for embedding and tests.
+    /// Creates the settings for one node of `topology`, with defaults for all other values. For embedding and tests.
     ///
     /// # Errors
     /// [`SettingsError`] when the topology has problems or does not name the node.
@@ -241,8 +241,8 @@ impl Settings {
     /// [`ServerSettings::load`].
     ///
     /// # Errors
-    /// [`SettingsError`] with everything that is wrong with the topology, or else the first value that can not be
-    /// understood, or else everything that is wrong with the values together.
+    /// [`SettingsError`] with the first of these that applies: all problems of the topology, the first value that cannot
+    /// be parsed, or all conflicts between values.
     pub fn load(
         flags: Partial,
         environment: Partial,
@@ -257,10 +257,11 @@ impl Settings {
         })
     }
 
-    /// The values with a topology of nothing, if the node joins by a URL: it fetches its file, or has.
+    /// Loads the settings with an empty topology if the node joins by URL, because such a node fetches its topology.
+    /// Otherwise returns `None`.
     ///
     /// # Errors
-    /// [`SettingsError`] with the first value of such a node that can not be understood, or when it has no region.
+    /// [`SettingsError`] with the first value that cannot be parsed, or if the joining node has no region.
     pub fn load_joining(
         flags: Partial,
         environment: Partial,
@@ -286,7 +287,7 @@ impl Settings {
             );
             return Err(problem.at(partial.place_in_file("region")).into());
         };
-        // No topology is there yet that would have to name them.
+        // Validate the names here, because there is no topology to check them against yet.
         for (field, name) in [("node", &settings.node), ("region", region)] {
             if let Some(problem) = topology::name_problem(field, name) {
                 return Err(problem.at(partial.place_in_file(field)).into());
@@ -296,7 +297,7 @@ impl Settings {
         Ok(Some(Loaded { settings, origins }))
     }
 
-    /// All that its topology file says.
+    /// The contents of the node's topology file.
     pub fn described(&self) -> Described {
         Described {
             topology: self.topology.clone(),
@@ -315,7 +316,7 @@ impl Settings {
         SettingsError::none_of(problems)
     }
 
-    /// What is wrong but for the topology itself; `place` knows where each value was given.
+    /// Returns all problems except those of the topology itself. `place` returns where a value was set.
     fn problems(&self, place: impl Fn(&str) -> Place) -> Vec<Problem> {
         let mut problems = Vec::new();
         let known = |name: &str| self.topology.nodes().any(|(_, node)| node.name == name);
@@ -345,7 +346,7 @@ impl Settings {
         problems.into_iter().map(located).collect()
     }
 
-    /// The numbers behind the names. Works on checked settings.
+    /// Assigns numbers to the names in the topology. Always succeeds for validated settings.
     ///
     /// # Errors
     /// [`SettingsError`] when the topology has problems.
@@ -353,7 +354,8 @@ impl Settings {
         self.described().names().map(Arc::new)
     }
 
-    /// Subjects' keys on a disk that is not encrypted would outlive their erasure there.
+    /// Reports a problem if the node would store subject keys unencrypted. They would remain on the disk after an
+    /// erasure.
     fn bare_keys(&self) -> Option<Problem> {
         let (region, _) = self.topology.nodes().find(|(_, it)| it.name == self.node)?;
         let region = &self.topology.regions[region].name;
@@ -390,7 +392,8 @@ impl Settings {
     }
 
     fn equal_listeners(&self, place: &impl Fn(&str) -> Place) -> Vec<Problem> {
-        // Of two, whoever overrode something is asked to change it; the later one when both were given alike.
+        // Of two conflicting listeners, blame the one whose source has higher precedence, or the later one if the
+        // sources are equal.
         let rank = |name: &str| match place(name) {
             Place::Flag(_) => 0,
             Place::Environment(_) => 1,
@@ -408,7 +411,7 @@ impl Settings {
                 let (Some(address), Some(taken)) = (address, taken) else {
                     continue;
                 };
-                // The same port on two addresses is fine unless one of them is all of them.
+                // Two addresses can share a port unless one of them is the wildcard address.
                 let overlap = address.ip() == taken.ip()
                     || address.ip().is_unspecified()
                     || taken.ip().is_unspecified();
@@ -429,7 +432,7 @@ impl Settings {
     }
 }
 
-/// Reads each value out of the merged texts.
+/// Parses each value from the merged sources.
 fn build(partial: &Partial, described: Described) -> Result<Settings, SettingsError> {
     let address = "use ip:port, for example 127.0.0.1:7101";
     let metrics = partial.text("metrics_listen")?;
@@ -555,7 +558,7 @@ impl FromStr for FormatMax {
     }
 }
 
-/// A filter that can be understood, as text.
+/// The text of a valid log filter.
 struct LogFilter(String);
 
 impl FromStr for LogFilter {
@@ -566,7 +569,7 @@ impl FromStr for LogFilter {
     }
 }
 
-/// `http://host:port`, if it is not off.
+/// A collector's `http://host:port`, or `None` for `off`.
 struct Collector(Option<String>);
 
 impl FromStr for Collector {

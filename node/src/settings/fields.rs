@@ -1,13 +1,13 @@
 //! The table of node settings. `docs/reference/settings.md` is generated from it.
 
-/// One setting of a node: its names, its default, and what it means.
+/// One node setting: its names, its default and its description.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Field {
-    /// In `node.toml`; with dashes for underscores it is the flag's name.
+    /// The name in `node.toml`. The flag has the same name with dashes instead of underscores.
     pub name: &'static str,
     /// The environment variable.
     pub environment: &'static str,
-    /// The value when nobody gives one; `None` when it must be given.
+    /// The default value, or `None` if the setting is required.
     pub default: Option<&'static str>,
     /// Its description for users, in Markdown.
     pub help: &'static str,

@@ -5,11 +5,11 @@ use tracing_subscriber::EnvFilter;
 /// The levels a filter may name.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// What to write as a filter.
+/// The advice in the error for an invalid filter.
 pub(crate) const FILTER_ADVICE: &str =
     "use off, error, warn, info, debug or trace, or a filter such as hansa_node=debug,warn";
 
-/// A filter from its text, or what is wrong with it.
+/// Parses a filter, or returns a description of the problem.
 ///
 /// A directive that is a single word must be a level: `EnvFilter` would take any other word as the name of a crate,
 /// and a misspelt level would turn off all logging but that crate's.

@@ -10,7 +10,8 @@ use toml::de::{DeTable, DeValue};
 
 use super::problem::{Place, Problem};
 
-/// The lines of a file's values, by their paths: `regions[0].name`. A table stands where its header does.
+/// The line number of each value in a file, by path, such as `regions[0].name`. A table has the line of its
+/// header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Lines {
     file: PathBuf,
@@ -18,13 +19,13 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// The place of a value, or of the nearest table it would belong to; the file's first line when the file
-    /// has none of them.
+    /// The location of a value. For a missing value, the location of the nearest enclosing table, or else
+    /// the file's first line.
     pub(crate) fn place(&self, field: &str) -> Place {
         self.at(self.line(field))
     }
 
-    /// The line of that place, from 1.
+    /// The line number of that location, starting at 1.
     pub(super) fn line(&self, field: &str) -> usize {
         let parents = field.rmatch_indices(['.', '[']);
         let nearest = std::iter::once(field).chain(parents.map(|(end, _)| &field[..end]));
@@ -40,10 +41,10 @@ impl Lines {
     }
 }
 
-/// What a file says, and where.
+/// Parses a file, and returns its contents and the line numbers of its values.
 ///
 /// # Errors
-/// The reader's first complaint, with its line.
+/// The parser's first error, with its line.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, Lines), Problem> {
     let mut lines = Lines {
         file: file.to_owned(),
@@ -60,7 +61,7 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
     walk("", table.get_ref(), &mut |path, span| {
         let line = line_of(text, span.start);
         lines.lines.entry(path.to_owned()).or_insert(line);
-        // A table and the first one in it may share a header: the inner one is meant.
+        // A table and its first inner table may share a header. The inner table wins.
         spans.insert((span.start, span.end), path.to_owned());
     });
     let value = toml::from_str(text).map_err(|error| {
@@ -71,7 +72,7 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
     Ok((value, lines))
 }
 
-/// Calls back with the path and the bytes of every value and of its key, the outer ones first.
+/// Calls `found` with the path and the byte range of every value and every key, outer values first.
 fn walk(path: &str, table: &DeTable<'_>, found: &mut impl FnMut(&str, Range<usize>)) {
     for (key, value) in table {
         let path = match path {
@@ -100,10 +101,10 @@ fn walk_value(
     }
 }
 
-/// The text of a file. `unreadable` makes the problem of a file that can not be read out of what is wrong.
+/// Reads a file as text. `unreadable` builds the problem from the message of an I/O error.
 ///
 /// # Errors
-/// When it can not be read, or is not UTF-8.
+/// If the file cannot be read or is not UTF-8.
 pub(crate) fn text_of(
     file: &Path,
     unreadable: impl FnOnce(String) -> Problem,
@@ -122,7 +123,7 @@ pub(crate) fn text_of(
     })
 }
 
-/// The line, from 1, in which a byte of a text stands.
+/// The number of the line that contains this byte offset, starting at 1.
 fn line_of(text: &str, byte: usize) -> usize {
     let before = text.as_bytes().get(..byte).unwrap_or(text.as_bytes());
     before.iter().filter(|b| **b == b'\n').count() + 1

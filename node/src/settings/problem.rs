@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Where a value was given.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Place {
-    /// Built by a program, or a default, or given by nobody while there is no file.
+    /// The value was set by a program, is a default, or is missing while there is no file.
     #[default]
     Unknown,
     /// On the command line, by this flag.
@@ -15,9 +15,9 @@ pub enum Place {
     Environment(String),
     /// In a file.
     File {
-        /// Which one.
+        /// The path of the file.
         path: PathBuf,
-        /// From 1; of a key that is missing, the line of its table's header.
+        /// The line number, starting at 1. For a missing key, the line of its table's header.
         line: usize,
     },
 }
@@ -33,16 +33,17 @@ impl fmt::Display for Place {
     }
 }
 
-/// One thing that is wrong.
+/// One problem in the settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// Where it stands.
+    /// The location of the value.
     pub place: Place,
-    /// Which field, as a path: `keyspaces[2].regions[0]`; empty when none is meant.
+    /// The path of the field, such as `keyspaces[2].regions[0]`. Empty if the problem is not about
+    /// one field.
     pub field: String,
-    /// What is wrong.
+    /// The description of the problem.
     pub what: String,
-    /// What to do.
+    /// How to fix the problem.
     pub advice: String,
 }
 
@@ -61,7 +62,7 @@ impl Problem {
         }
     }
 
-    /// The same problem at a place.
+    /// Sets the location of the problem.
     pub fn at(self, place: Place) -> Problem {
         Problem { place, ..self }
     }
@@ -81,18 +82,18 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Settings that can not be used: every problem found, at least one.
+/// Invalid settings. The error lists every problem found, and has at least one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SettingsError {
-    /// What is wrong.
+    /// The problems.
     pub problems: Vec<Problem>,
 }
 
 impl SettingsError {
-    /// An error if there are problems.
+    /// Converts a list of problems into a result.
     ///
     /// # Errors
-    /// When there is at least one.
+    /// If the list is not empty.
     pub fn none_of(problems: Vec<Problem>) -> Result<(), SettingsError> {
         if problems.is_empty() {
             Ok(())
@@ -103,7 +104,7 @@ impl SettingsError {
 }
 
 impl SettingsError {
-    /// The same problems, all at this place.
+    /// Sets the location of all problems.
     pub(super) fn at(self, place: &Place) -> SettingsError {
         let problems = self.problems.into_iter();
         SettingsError {

@@ -20,12 +20,12 @@ pub enum Origin {
     Environment,
     /// A line of a file.
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// Nobody gave one.
+    /// No source set the value.
     Default,
 }
 
@@ -40,11 +40,11 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Some of a node's settings, as texts.
+/// Some of a node's settings, as unparsed strings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Partial {
     given: BTreeMap<&'static str, (String, Origin)>,
-    /// Of the `node.toml`, when there is one.
+    /// The line numbers of `node.toml`, if there is such a file.
     lines: Option<Lines>,
 }
 
@@ -85,7 +85,7 @@ struct NodeFile {
 }
 
 impl Partial {
-    /// The values nobody needs to give.
+    /// The default values.
     pub fn defaults() -> Partial {
         let given = FIELDS.iter().filter_map(|field| {
             let default = field.default?.to_owned();
@@ -100,7 +100,7 @@ impl Partial {
     /// Values given on the command line, by the names of [`FIELDS`].
     ///
     /// # Errors
-    /// [`SettingsError`] for a name that is no setting.
+    /// [`SettingsError`] for an unknown setting.
     pub fn flags<'a>(
         flags: impl IntoIterator<Item = (&'a str, String)>,
     ) -> Result<Partial, SettingsError> {
@@ -117,8 +117,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// Values given by the environment. Variables that are no setting are left alone: clients use the same
-    /// prefix.
+    /// Values from the environment. Unknown variables are ignored, because clients use the same prefix.
     pub fn environment(variables: impl IntoIterator<Item = (String, String)>) -> Partial {
         let mut partial = Partial::default();
         for (name, value) in variables {
@@ -133,7 +132,7 @@ impl Partial {
     /// Values given by a `node.toml`.
     ///
     /// # Errors
-    /// [`SettingsError`] when it can not be read, or is no TOML, or has an unknown field.
+    /// [`SettingsError`] if the file cannot be read, is not valid TOML, or has an unknown field.
     pub fn file(path: &Path) -> Result<Partial, SettingsError> {
         let advice = "pass the path of a readable file; `hansa config init` creates an example";
         let named = Place::Flag("--config".to_owned());
@@ -144,7 +143,7 @@ impl Partial {
     /// Values given by the text of a `node.toml`; `path` is used in messages and to resolve paths.
     ///
     /// # Errors
-    /// [`SettingsError`] when it is no TOML or has an unknown field.
+    /// [`SettingsError`] if the text is not valid TOML or has an unknown field.
     pub fn file_text(path: &Path, text: &str) -> Result<Partial, SettingsError> {
         let (file, lines) = lines::read::<NodeFile>(path, text)?;
         let mut partial = Partial::default();
@@ -193,7 +192,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// These values, and `lower`'s where these have none.
+    /// Merges two sources. The values of `self` take precedence over those of `lower`.
     pub fn over(mut self, lower: Partial) -> Partial {
         for (name, given) in lower.given {
             self.given.entry(name).or_insert(given);
@@ -219,7 +218,7 @@ impl Partial {
     /// A value's text.
     ///
     /// # Errors
-    /// [`SettingsError`] when nobody gave it.
+    /// [`SettingsError`] if the value is missing.
     pub(super) fn text(&self, name: &'static str) -> Result<&str, SettingsError> {
         if let Some((text, _)) = self.given.get(name) {
             return Ok(text);
@@ -233,10 +232,10 @@ impl Partial {
         Err(problem.at(self.place(name)).into())
     }
 
-    /// A value.
+    /// Parses a value.
     ///
     /// # Errors
-    /// [`SettingsError`] when nobody gave it or it can not be understood.
+    /// [`SettingsError`] if the value is missing or invalid.
     pub(super) fn parse<T: FromStr<Err: fmt::Display>>(
         &self,
         name: &'static str,
@@ -249,10 +248,10 @@ impl Partial {
         })
     }
 
-    /// A path, relative to the file that gave it.
+    /// Returns a path setting, resolved against the directory of the file that set it.
     ///
     /// # Errors
-    /// [`SettingsError`] when nobody gave it, or it is empty.
+    /// [`SettingsError`] if the value is missing or empty.
     pub(super) fn path(&self, name: &'static str) -> Result<PathBuf, SettingsError> {
         let text = self.text(name)?;
         if text.is_empty() {
@@ -262,7 +261,7 @@ impl Partial {
         Ok(self.folder(name).join(text))
     }
 
-    /// What relative paths in a value are relative to: the folder of its file, else the working directory.
+    /// The base for relative paths in a value: the directory of its file, or otherwise the working directory.
     pub(super) fn folder(&self, name: &str) -> &Path {
         match self.given.get(name) {
             Some((_, Origin::File { path, .. })) => path.parent().unwrap_or(Path::new("")),
@@ -270,8 +269,8 @@ impl Partial {
         }
     }
 
-    /// Where a value stands, or one inside it like `dial.NAME`; for one that nobody gave, where it belongs in
-    /// the file.
+    /// The location of a value, or of a nested value such as `dial.NAME`. For a missing value, the place where
+    /// it belongs in the file.
     pub(super) fn place(&self, field: &str) -> Place {
         let name = field.split('.').next().unwrap_or(field);
         match self.given.get(name) {
@@ -282,14 +281,14 @@ impl Partial {
         }
     }
 
-    /// Where a value stands or belongs in the file, if there is one.
+    /// The location at which a value is or belongs in the file, if there is a file.
     pub(super) fn place_in_file(&self, field: &str) -> Place {
         let lines = self.lines.as_ref();
         lines.map(|lines| lines.place(field)).unwrap_or_default()
     }
 }
 
-/// A value as a flag would give it.
+/// Formats a TOML value as the argument of a flag.
 fn plain(value: toml::Value) -> String {
     match value {
         toml::Value::String(text) => text,
@@ -297,7 +296,7 @@ fn plain(value: toml::Value) -> String {
     }
 }
 
-/// The addresses to dial as a flag would give them.
+/// Formats the `dial` table as the argument of a flag.
 fn one_text(dial: &BTreeMap<String, String>, lines: &Lines) -> Result<String, Problem> {
     let mut pairs = Vec::new();
     for (name, address) in dial {

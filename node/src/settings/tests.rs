@@ -16,7 +16,7 @@ fn topology() -> TopologySettings {
     TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY_EXAMPLE).unwrap()
 }
 
-/// The problem that a changed example has, as printed.
+/// The error message for the example topology after replacing `from` with `to`.
 fn problem(from: &str, to: &str) -> String {
     assert!(
         TOPOLOGY_EXAMPLE.contains(from),

@@ -50,11 +50,11 @@ use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
 /// The whole cluster, by name. The same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct TopologySettings {
-    /// The cluster's textual id: nodes and tokens of other clusters are refused.
+    /// The cluster's ID. Nodes and session tokens of other clusters are rejected.
     pub cluster_id: String,
-    /// Rises with every change of the file; from 1.
+    /// The version of the topology. It starts at 1 and increases with every change.
     pub epoch: u64,
-    /// The regions; a region's number is its position. 1 to 16.
+    /// The 1 to 16 regions. A region's number is its position.
     pub regions: Vec<RegionSettings>,
     /// The keyspaces; a keyspace's number is its position.
     pub keyspaces: Vec<KeyspaceSettings>,
@@ -66,12 +66,12 @@ pub struct TopologySettings {
 pub struct RegionSettings {
     /// Its name.
     pub name: String,
-    /// Its nodes, at least one; numbers are given in file order over all regions.
+    /// The region's nodes, of which there must be at least one. Nodes are numbered in file order across all regions.
     #[serde(default)]
     pub nodes: Vec<NodeSettings>,
 }
 
-/// A node, as others see it.
+/// The name and addresses of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSettings {
@@ -91,25 +91,25 @@ pub struct KeyspaceSettings {
     /// `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map`, `bundle` or `keys`.
     #[serde(rename = "type")]
     pub value_type: String,
-    /// The regions that hold it; in the file, left out = all.
+    /// The regions that hold the keyspace. The default in a file is all regions.
     pub regions: Vec<String>,
-    /// Replicas of each shard in each region; in the file, left out = 1.
+    /// The replicas of each shard in each region. The default in a file is 1.
     pub replicas: u16,
-    /// Shards; in the file, left out = 64.
+    /// The number of shards. The default in a file is 64.
     pub shards: u16,
-    /// `eventual`, `session` or `strong`: the level of requests that name none. In the file, left out =
-    /// `eventual`, or `strong` where only strong writes are taken, as in bundles.
+    /// The level for requests that do not specify one: `eventual`, `session` or `strong`. The default in a file is
+    /// `eventual`, or `strong` for bundles and for keyspaces that accept only strong writes.
     pub default_level: String,
-    /// `strong_wins` or `strong_only`; in the file, left out = `strong_wins`.
+    /// `strong_wins` or `strong_only`. The default in a file is `strong_wins`.
     pub mixing: String,
-    /// Registers: how long what is written lives where the write does not say, a number and `s`, `m`, `h` or `d`; left out =
-    /// for ever.
+    /// The time to live for writes that do not specify one, as a number with `s`, `m`, `h` or `d`. Without it, values do not
+    /// expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
 }
 
 impl TopologySettings {
-    /// Takes and checks the text of a topology file; `path` is used in messages.
+    /// Parses and validates the text of a topology file. `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
@@ -130,10 +130,10 @@ impl TopologySettings {
         Ok(topology)
     }
 
-    /// The text of a topology file that says the same.
+    /// Formats the topology as the text of a topology file.
     ///
     /// # Errors
-    /// The TOML writer's, for values TOML has no form for; names that pass [`Self::problems`] have one.
+    /// The TOML writer's error for values that TOML cannot represent. This cannot happen if [`Self::problems`] is empty.
     pub fn to_text(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
     }
@@ -144,12 +144,12 @@ impl TopologySettings {
         regions.flat_map(|(at, region)| region.nodes.iter().map(move |node| (at, node)))
     }
 
-    /// Everything that is wrong.
+    /// Validates the topology, and returns all problems.
     pub fn problems(&self) -> Vec<Problem> {
         self.problems_beside(&BTreeSet::new())
     }
 
-    /// The same where these regions are witnesses, which hold as many replicas as they have nodes.
+    /// Like `problems`, but these regions are witnesses, which may have fewer nodes than the replication factor.
     pub(super) fn problems_beside(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(name_problem("cluster_id", &self.cluster_id));
@@ -168,7 +168,7 @@ impl TopologySettings {
     fn region_problems(&self, problems: &mut Vec<Problem>) {
         let count = self.regions.len();
         if !(1..=REGIONS_MAX).contains(&count) {
-            // Of too many, the first that is one too many.
+            // If there are too many regions, point to the first one over the limit.
             let field = match count {
                 0 => "regions".to_owned(),
                 _ => format!("regions[{REGIONS_MAX}]"),
@@ -249,7 +249,7 @@ impl TopologySettings {
         }
     }
 
-    /// What is wrong with the regions that hold a keyspace.
+    /// Validates the regions that hold a keyspace.
     fn holder_problems(
         &self,
         field: &str,
@@ -344,7 +344,7 @@ fn ttl_problem(field: &str, keyspace: &KeyspaceSettings) -> Option<Problem> {
     Some(Problem::new(format!("{field}.ttl"), what, advice))
 }
 
-/// Whether this can be a name: 1 to 64 of `a-z`, `0-9`, `-`, `_` and `.`, starting with a letter or digit.
+/// Whether this is a valid name: 1 to 64 characters from `a-z`, `0-9`, `-`, `_` and `.`, starting with a letter or digit.
 pub fn is_name(name: &str) -> bool {
     const { assert!(NAME_BYTES_MAX == hansa_backup::selection::NAME_BYTES_MAX) };
     hansa_backup::selection::is_name(name)
@@ -400,7 +400,7 @@ pub(super) fn value_type_from(word: &str) -> Option<ValueType> {
         .or((word == KEYS_TYPE).then_some(ValueType::Register))
 }
 
-/// The word for a value type in files and replies.
+/// The name of a value type in files and replies.
 pub fn value_type_name(value_type: ValueType) -> &'static str {
     match value_type {
         ValueType::Register => "register",
@@ -414,14 +414,14 @@ pub fn value_type_name(value_type: ValueType) -> &'static str {
     }
 }
 
-/// The level a word names.
+/// Parses the name of a level.
 pub fn level_from(word: &str) -> Option<Level> {
     [Level::Eventual, Level::Session, Level::Strong]
         .into_iter()
         .find(|level| level_name(*level) == word)
 }
 
-/// The word for a level.
+/// The name of a level.
 pub fn level_name(level: Level) -> &'static str {
     level.name()
 }
@@ -432,14 +432,14 @@ pub(super) fn mixing_from(word: &str) -> Option<Mixing> {
         .find(|mixing| mixing_name(*mixing) == word)
 }
 
-/// The time to live that a word such as `30s` or `12h` names; `None` when it is none, or out of its bounds.
+/// Parses a time to live such as `30s` or `12h`. Returns `None` if it is invalid or out of range.
 pub fn ttl_from(word: &str) -> Option<Duration> {
     let Span(time) = word.parse().ok()?;
     let bounds = Duration::from_millis(TTL_MS_MIN)..=Duration::from_millis(TTL_MS_MAX);
     bounds.contains(&time).then_some(time)
 }
 
-/// The word for a keyspace's mixing.
+/// The name of a keyspace's `mixing` policy.
 pub fn mixing_name(mixing: Mixing) -> &'static str {
     match mixing {
         Mixing::StrongWins => "strong_wins",

@@ -4,15 +4,15 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Bytes.
+/// A size in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Size(pub(super) u64);
 
-/// A time.
+/// A duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span(pub Duration);
 
-/// The units of a time, in milliseconds.
+/// The units of a duration, in milliseconds.
 const TIMES: [(&str, u64); 5] = [
     ("ms", 1),
     ("s", 1000),
@@ -21,7 +21,7 @@ const TIMES: [(&str, u64); 5] = [
     ("d", 86_400_000),
 ];
 
-/// A number with one of these units behind it, in the smallest one.
+/// Parses a number followed by one of these units, and returns the value in the smallest unit.
 fn parse(text: &str, units: &[(&str, u64)]) -> Result<u64, String> {
     let digits = text.trim_end_matches(|letter: char| !letter.is_ascii_digit());
     let (number, unit) = text.split_at(digits.len());
@@ -64,7 +64,7 @@ impl FromStr for Span {
     }
 }
 
-/// In the largest unit of which it is a whole number.
+/// Prints the duration in the largest unit that gives a whole number.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.0.as_millis() as u64;

@@ -1,5 +1,5 @@
-//! Every error about settings says where the value stands, or where a missing one belongs. Each row changes one
-//! good file in one place.
+//! Checks that every settings error gives the location of the value, or the place where a missing value
+//! belongs. Each row makes one change to a valid file.
 
 use super::*;
 
@@ -54,7 +54,7 @@ console = "off"
 west-1 = "h3:1"
 "#;
 
-/// What is said when both files are read, with the folder left out.
+/// Loads both files, and returns the error message without the directory, or `ok`.
 fn loaded(node: &[u8], topology: &[u8], flags: Partial, environment: Partial) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("topology.toml"), topology).unwrap();
@@ -75,7 +75,7 @@ fn changed(text: &str, from: &str, to: &str) -> String {
     text.replacen(from, to, 1)
 }
 
-/// One of the problems starts with the place, and each has a place and an advice.
+/// Asserts that one problem starts with `expected`, and that every problem has a location and advice.
 fn assert_said(said: &str, expected: &str, row: &str) {
     let found = said.lines().any(|line| line.starts_with(expected));
     assert!(found, "{row:?}: expected {expected:?}, got\n{said}");
@@ -90,9 +90,9 @@ fn the_files_of_the_rows_are_good() {
     assert_eq!(files(NODE, TOPOLOGY), "ok");
 }
 
-/// What is changed in the topology, to what, and what is said.
+/// Text in the topology file, its replacement, and the expected error.
 const TOPOLOGY_ROWS: &[(&str, &str, &str)] = &[
-    // The reader's own: syntax, types, unknown, missing and repeated keys.
+    // Errors of the parser: syntax, types, and unknown, missing or repeated keys.
     ("epoch = 1", "epoch = ", "line 2"),
     ("epoch = 1", "epoch = \"one\"", "line 2, epoch: "),
     ("epoch = 1", "epoch = -1", "line 2, epoch: "),
@@ -163,7 +163,7 @@ const TOPOLOGY_ROWS: &[(&str, &str, &str)] = &[
         "    7,\n",
         "line 23, keyspaces[0].regions[1]: ",
     ),
-    // Values against each other.
+    // Errors of the validation.
     (
         "\"example\"",
         "\"Example\"",
@@ -334,7 +334,7 @@ fn what_there_is_too_much_or_nothing_of_is_named_by_its_line() {
     }
 }
 
-/// What is changed in the node's file, to what, and what is said.
+/// Text in the node's file, its replacement, and the expected error.
 const NODE_ROWS: &[(&str, &str, &str)] = &[
     (
         "topology = \"topology.toml\"\n",

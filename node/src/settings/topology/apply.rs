@@ -28,20 +28,20 @@ const CHANGING: [&str; 9] = [
     "residency",
 ];
 
-/// A change that a running cluster does not make: what it is, and what would do.
+/// A change that a running cluster rejects. The message gives the reason and an alternative.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ChangeRefused(String);
 
 impl TopologySpec {
-    /// How a file differs from this configuration, for which its order and its epoch do not count.
+    /// The differences between this configuration and a file, ignoring the file's order and epoch.
     pub fn drift_of(&self, file: &TopologySpec) -> Vec<Change> {
         let mut changes = self.changes_to(&file.in_order_of(self));
         changes.retain(|it| !it.is_of_order());
         changes
     }
 
-    /// The same with the order and the epoch of the topology that runs: what is new comes last, so that numbers stay.
+    /// Returns this topology with the order and epoch of the running topology. New entries come last, so that numbers do not change.
     fn in_order_of(&self, running: &TopologySpec) -> TopologySpec {
         let (mut next, old) = (self.clone(), &running.topology);
         next.topology.epoch = old.epoch;
@@ -60,10 +60,10 @@ impl TopologySpec {
         next
     }
 
-    /// The topology that follows this one where `wanted` is applied, and what differs. Its epoch is the next one if anything does.
+    /// Applies `wanted`, and returns the next topology and the differences. The epoch increases if anything differs.
     ///
     /// # Errors
-    /// [`ChangeRefused`] when data could not follow, or would be less protected.
+    /// [`ChangeRefused`] if the stored data could not be migrated, or would be less protected.
     pub fn followed_by(
         &self,
         wanted: &TopologySpec,
@@ -112,7 +112,7 @@ impl TopologySpec {
         Ok((next, changes))
     }
 
-    /// Whether it begins with the keyspaces of another one, and stores their rows alike, wherever they lie.
+    /// Whether this topology starts with the keyspaces of `running` and stores their rows in the same way, ignoring placement.
     fn keeps_keyspaces_of(&self, running: &TopologySpec) -> bool {
         let mut unmoved = self.clone();
         let topology = &running.topology;
@@ -134,8 +134,7 @@ impl TopologySpec {
 }
 
 impl Names {
-    /// The names of the topology that follows this one where `wanted` is applied at this time and these dropped keyspaces are purged,
-    /// and what differs.
+    /// Applies `wanted` at time `now_ms`, and purges the dropped keyspaces in `purge`. Returns the next topology and the differences.
     pub(crate) fn applying(
         &self,
         wanted: &TopologySpec,
@@ -156,7 +155,7 @@ impl Names {
         let next = self
             .followed_by(&next, dropped, reuse)
             .map_err(|it| ChangeRefused(it.to_string()))?;
-        // Also of keyspaces that are dropped, or come back.
+        // This also covers keyspaces that are dropped or restored.
         keeps_borders(self, &next)?;
         check_ttls(self, &next, reuse.is_supported)?;
         if next.keyspaces().len() > KEYSPACES_MAX {
@@ -195,7 +194,7 @@ impl ChangeRefused {
         ChangeRefused(why)
     }
 
-    /// What the core refuses, in the names of the topology that was wanted.
+    /// Converts the core's error to a message that uses the names in the requested topology.
     pub(crate) fn of_move(refused: MoveRefused, next: &Names) -> ChangeRefused {
         ChangeRefused(match refused {
             MoveRefused::Unrelated => "a node cannot move to another region; remove the node, and add a node with a \
@@ -219,7 +218,7 @@ impl ChangeRefused {
     }
 }
 
-/// Refuses other regions for a restricted keyspace: nothing of it crosses its border, so its move would never end.
+/// Rejects a change of a restricted keyspace's regions. Its data cannot leave those regions, so the rebalancing would never end.
 fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
     let established = old.under_way().map_or(old.topology(), |it| &it.from);
     let numbered = (0..).map(KeyspaceId).zip(new.keyspaces());
@@ -275,7 +274,7 @@ fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), Cha
     Ok(())
 }
 
-/// Refuses what nodes could not serve or carry.
+/// Rejects a change that exceeds the limits on added shards or on the size of the topology.
 fn fits(old: &Names, new: &Names, next: &TopologySpec) -> Result<(), ChangeRefused> {
     let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
     let added = after.iter().skip(before.len());
@@ -329,7 +328,7 @@ fn not_made(changes: &[Change]) -> ChangeRefused {
     ))
 }
 
-/// Puts things into the order that those of their names have in `like`, and the others behind them.
+/// Sorts items into the order that their names have in `like`. Other items come last.
 fn sort_like<T>(things: &mut [T], like: &[T], name: impl Fn(&T) -> &String) {
     let place = |thing: &T| like.iter().position(|it| name(it) == name(thing));
     things.sort_by_cached_key(|it| place(it).unwrap_or(usize::MAX));
@@ -352,7 +351,7 @@ mod tests {
         TopologySpec::from_text(Path::new("t"), text).unwrap()
     }
 
-    /// The epoch and the changes that come of some values, or why nothing does.
+    /// Applies `--set` values, and returns the new epoch and the changes, or the error.
     fn applied(set: &str) -> String {
         let (running, set): (_, Vec<String>) =
             (read(FILE), set.split(' ').map(str::to_owned).collect());

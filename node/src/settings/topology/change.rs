@@ -8,28 +8,28 @@ use serde::Serialize;
 use crate::settings::units::Span;
 use crate::settings::{KeyspaceSettings, RegionSettings, SettingsError, TopologySpec, ttl_from};
 
-/// One difference.
+/// One difference between two topologies.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub struct Change {
-    /// What differs: `nodes.eu-1`, `keyspaces.carts.replicas`.
+    /// The path of the entry or field, such as `nodes.eu-1` or `keyspaces.carts.replicas`.
     path: String,
-    /// `None` where there is no such thing yet.
+    /// The old value, or `None` if it is added.
     from: Option<String>,
-    /// `None` where it goes.
+    /// The new value, or `None` if it is removed.
     to: Option<String>,
 }
 
-/// What an operator has to do for a change, the least first.
+/// The action that a change requires from an operator, ordered from least to most disruptive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Procedure {
     /// Nothing differs.
     Nothing,
-    /// It can be applied while the cluster serves.
+    /// The change can be applied while the cluster is running.
     Apply,
-    /// Nodes with either file work together.
+    /// Nodes with the old and the new file can work together.
     RollingRestart,
-    /// They refuse each other, and their data fits both.
+    /// Nodes with the old and the new file reject each other, but the stored data fits both files.
     Restart,
     /// Stored data does not fit the new file.
     NewCluster,
@@ -41,7 +41,7 @@ type NamedEntries<'a> = Vec<(&'a str, Fields)>;
 type Fields = Vec<(&'static str, Option<String>)>;
 
 impl TopologySpec {
-    /// Everything that `next` has otherwise.
+    /// Returns all differences between this topology and `next`.
     pub fn changes_to(&self, next: &TopologySpec) -> Vec<Change> {
         let mut changes: Vec<Change> = of_fields("", &self.head(), &next.head()).collect();
         changes.extend(of_things("regions", &self.regions(), &next.regions()));
@@ -50,10 +50,10 @@ impl TopologySpec {
         changes
     }
 
-    /// What it takes to get to `next`, by the checks that nodes make of their data and of their peers.
+    /// The action that is needed to change to `next`, based on the checks that nodes apply to their data and their peers.
     ///
     /// # Errors
-    /// [`SettingsError`] when either has problems.
+    /// [`SettingsError`] if either topology has problems.
     pub fn procedure_to(&self, next: &TopologySpec) -> Result<Procedure, SettingsError> {
         let (old, new) = (self.names()?, next.names()?);
         let fits_data = new.layout().starts_with(old.layout())
@@ -122,7 +122,7 @@ impl TopologySpec {
             field("mixing", &keyspace.mixing),
             ("ttl", ttl.map(|it| Span(it).to_string())),
             ("residency", own.restricted.then(|| "restricted".to_owned())),
-            // Quoted: it alone may be any text.
+            // Quoted, because this is the only field that can hold arbitrary text.
             (
                 "prefix",
                 own.part_of.is_some().then(|| format!("{:?}", own.prefix)),
@@ -169,7 +169,7 @@ fn of_things(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> Vec<
             )),
         }
     }
-    // Data is stored under positions. Behind the first one that shifts most others do, which tells nothing more.
+    // Data is stored by position. Report only the first entry that shifts, because most later entries shift with it.
     let shifted = (1..).zip(old).find_map(|(from, (name, _)): (usize, _)| {
         let to = 1 + new.iter().position(|(it, _)| it == name)?;
         change(
@@ -190,27 +190,28 @@ fn summary(fields: &Fields) -> String {
 }
 
 impl Change {
-    /// What differs.
+    /// The path of the entry or field that differs.
     pub(super) fn path(&self) -> &str {
         &self.path
     }
 
-    /// Whether it says no more than that something stands at another place in the file.
+    /// Whether the only difference is an entry's position in the file.
     pub(super) fn is_of_order(&self) -> bool {
         self.path.ends_with(".position") && self.from.is_some() && self.to.is_some()
     }
 
-    /// The keyspace that it drops, if it does.
+    /// The keyspace that this change drops, if any.
     pub fn dropped_keyspace(&self) -> Option<&str> {
         let is_whole = self.from.as_ref()?.starts_with("type=") && self.to.is_none();
         self.path.strip_prefix("keyspaces.").filter(|_| is_whole)
     }
 
-    /// Whether it is about where data lies: a region or a node comes or goes, a node changes its zone, or a keyspace gets other replicas.
+    /// Whether the change affects data placement: a region or node is added or removed, a node changes its zone, or a keyspace gets
+    /// different replicas.
     pub fn moves_data(&self) -> bool {
         let is_of = |kind| self.path.starts_with(kind);
         let is = |field| self.path.ends_with(field);
-        // A region that comes, goes or changes its nodes shows in those.
+        // A change of a region also appears as changes of its nodes.
         let node = self
             .from
             .iter()
@@ -220,7 +221,7 @@ impl Change {
             || (is_of("keyspaces.") && [".regions", ".read_only", ".replicas"].into_iter().any(is))
     }
 
-    /// Whether something comes that was not there.
+    /// Whether the change adds an entry or a field.
     pub(super) fn is_new(&self) -> bool {
         self.from.is_none()
     }
@@ -255,7 +256,7 @@ mod tests {
 
     const NEW: &str = r#"{ name = "n", type = "set" },"#;
 
-    /// What is replaced in the file, by what, what that takes, and a part of what is told.
+    /// Text in the file, its replacement, the required procedure, and part of the reported differences.
     #[rustfmt::skip]
     const CASES: [(&str, &str, Procedure, &str); 15] = [
         ("2m", "120s", Nothing, ""),

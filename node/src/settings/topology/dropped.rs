@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::DROPPED_KEPT_FOR;
 use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
 
-/// One of them, as it was.
+/// A dropped keyspace, with the settings that it had.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Keyspace {
     number: usize,
@@ -19,7 +19,7 @@ struct Keyspace {
     encrypted_by: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     read_only: BTreeSet<String>,
-    /// When it is to be purged, milliseconds since 1970; `None` once it is.
+    /// When the keyspace is due to be purged, in Unix milliseconds. `None` once it is purged.
     kept_until_ms: Option<u64>,
 }
 
@@ -38,7 +38,7 @@ impl Keyspace {
     }
 }
 
-/// All of them, in the order of their numbers.
+/// All dropped keyspaces, in the order of their numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Dropped(Vec<Keyspace>);
 
@@ -47,19 +47,19 @@ impl Dropped {
         self.0.is_empty()
     }
 
-    /// Whether the keyspace of this number is one.
+    /// Whether the keyspace with this number is dropped.
     pub(super) fn has(&self, number: usize) -> bool {
         self.0.iter().any(|it| it.number == number)
     }
 
-    /// Those that are not purged, and when they are to be.
+    /// The dropped keyspaces that are not purged yet, and when each is due.
     pub(super) fn kept(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.0.iter();
         all.filter_map(|it| Some((&*it.settings.name, it.kept_until_ms?)))
     }
 
-    /// A topology with these, too, so that each keyspace stands at the place of its number. One that is purged lies nowhere, and has a
-    /// name that no file can give.
+    /// Inserts the dropped keyspaces into a topology, so that each keyspace's position is its number. A purged keyspace has no
+    /// regions, and gets a name that is not valid in a file.
     pub(super) fn among(&self, named: &TopologySpec) -> TopologySpec {
         let mut all = named.clone();
         for it in &self.0 {
@@ -72,7 +72,7 @@ impl Dropped {
                 settings.name += &format!("#{}", it.number);
                 settings.regions.clear();
             }
-            // Where all that voted have left, the others do.
+            // If all voting regions have left, the read-only regions become voters.
             let is_voted_on = settings
                 .regions
                 .iter()
@@ -86,10 +86,10 @@ impl Dropped {
         all
     }
 
-    /// Those that there are where `next` follows `running`. Keyspaces that come back get their places in `next`.
+    /// Returns the dropped keyspaces after the change from `running` to `next`. Restored keyspaces get their old positions in `next`.
     ///
     /// # Errors
-    /// [`ChangeRefused`] when one comes back as another, or data that is kept would lie nowhere.
+    /// [`ChangeRefused`] if a keyspace is restored with incompatible settings, or if retained data would have no region.
     pub(super) fn followed_by(
         &self,
         running: &TopologySpec,
@@ -142,7 +142,7 @@ impl Dropped {
         Ok(dropped)
     }
 
-    /// Repeated, it changes nothing more. A name that `next` has means that keyspace, not an earlier one that was purged.
+    /// Purges a dropped keyspace. This is idempotent. A name in `next` refers to the live keyspace, not to an earlier, purged one.
     fn purge(&mut self, name: &str, next: &TopologySpec) -> Result<(), ChangeRefused> {
         let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
         if stays || !self.0.iter().any(|it| it.settings.name == name) {
@@ -172,7 +172,8 @@ impl Dropped {
     }
 }
 
-/// A keyspace comes back only as one that its rows fit, and that protects them as well. A new part would hide some.
+/// A keyspace can be restored only with settings that fit its rows and protect them as well as before. A new part would hide some
+/// rows.
 fn may_return(
     was: &KeyspaceSettings,
     protected: &Protection,
@@ -197,10 +198,10 @@ fn may_return(
 }
 
 impl TopologySpec {
-    /// The same without the keyspaces that another one lacks.
+    /// Returns this topology without the keyspaces that `next` lacks.
     ///
     /// # Errors
-    /// [`ChangeRefused`] when others depend on one of those.
+    /// [`ChangeRefused`] if the cluster or another keyspace depends on one of those keyspaces.
     pub(super) fn without_dropped(
         &self,
         next: &TopologySpec,

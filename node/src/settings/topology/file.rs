@@ -25,11 +25,11 @@ use crate::settings::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TopologySpec {
-    /// Who there is, and what is kept where.
+    /// The regions, nodes and keyspaces.
     pub topology: TopologySettings,
-    /// What protects its keyspaces, and which regions only read them.
+    /// The protections and read-only regions of the keyspaces.
     pub protections: Protections,
-    /// The regions that vote, and serve no client: `serves = false`.
+    /// The regions that vote but do not serve clients: `serves = false`.
     pub witnesses: BTreeSet<String>,
     /// The zones of the nodes.
     pub zones: Zones,
@@ -69,7 +69,7 @@ struct RegionFile {
     nodes: Option<Nodes>,
 }
 
-/// A region's nodes, or how many it is to have.
+/// A region's list of nodes, or its node count.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Nodes {
@@ -218,10 +218,10 @@ impl TopologySpec {
         TopologySpec::from_text(path, &TopologySpec::text_of(path)?)
     }
 
-    /// The text of a topology file, not checked yet.
+    /// Reads the text of a topology file without validating it.
     ///
     /// # Errors
-    /// [`SettingsError`] when it can not be read.
+    /// [`SettingsError`] if the file cannot be read.
     pub fn text_of(path: &Path) -> Result<String, SettingsError> {
         let advice = "pass the path of a topology file; `hansa config init` creates an example";
         Ok(text_of(path, |what| {
@@ -229,7 +229,7 @@ impl TopologySpec {
         })?)
     }
 
-    /// As [`Self::read`], for a node's own file. `named` is where its path was given.
+    /// Like [`Self::read`], for a node's own file. `named` is the place where the path was set.
     pub(in crate::settings) fn read_own(
         path: &Path,
         named: Place,
@@ -240,7 +240,7 @@ impl TopologySpec {
         TopologySpec::from_text(path, &text_of(path, unread)?)
     }
 
-    /// Takes and checks the text of one; `path` is used in messages.
+    /// Parses and validates the text of a topology file. `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
@@ -248,10 +248,10 @@ impl TopologySpec {
         NodePool::default().parse(path, text)
     }
 
-    /// The text of a file that says the same.
+    /// Formats the topology as the text of a topology file.
     ///
     /// # Errors
-    /// [`SettingsError`] for values that TOML has no form for; a checked topology has none.
+    /// [`SettingsError`] for values that TOML cannot represent. A valid topology has no such values.
     pub fn to_text(&self) -> Result<String, SettingsError> {
         let region = |it: &RegionSettings| RegionFile {
             name: it.name.clone(),
@@ -270,15 +270,15 @@ impl TopologySpec {
         })?)
     }
 
-    /// The same as nodes work with it.
+    /// Assigns numbers to the regions, nodes and keyspaces, as nodes use them.
     ///
     /// # Errors
-    /// [`SettingsError`] when it has problems.
+    /// [`SettingsError`] if the topology has problems.
     pub fn names(&self) -> Result<Names, SettingsError> {
         Names::numbered(self, None)
     }
 
-    /// Everything that is wrong.
+    /// Validates the topology, and returns all problems.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = self.topology.problems_beside(&self.witnesses);
         problems.extend(protection::problems(&self.topology, &self.protections));
@@ -295,12 +295,12 @@ impl TopologySpec {
         problems
     }
 
-    /// That of a keyspace; the default where it has none.
+    /// The protection of a keyspace, or the default if it has none.
     pub(super) fn protection(&self, keyspace: &str) -> Protection {
         self.protections.get(keyspace).cloned().unwrap_or_default()
     }
 
-    /// Has a keyspace be read-only in those of its regions that are among these, and in no other.
+    /// Sets the read-only regions of a keyspace. Regions that do not hold the keyspace are ignored.
     pub fn set_read_only(&mut self, keyspace: &str, regions: &BTreeSet<String>) {
         let named = self
             .topology
@@ -329,7 +329,7 @@ impl From<TopologySettings> for TopologySpec {
 }
 
 impl NodePool {
-    /// Takes and checks the text of a topology file, in which regions may have a number for their nodes; `path` is used in messages.
+    /// Parses and validates the text of a topology file, in which a region may give a node count. `path` is used in messages.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found.
@@ -414,7 +414,7 @@ impl KeyspaceFile {
             _ => None,
         });
         let protection = Protection {
-            // Keys are restricted anyway: saying so must not make a file another one.
+            // A `keys` keyspace is always restricted, so stating that explicitly must not change the topology.
             restricted: self.residency.is_some() && self.value_type != KEYS_TYPE,
             part_of: self.part_of.clone(),
             prefix: self.prefix.clone().unwrap_or_default(),
@@ -424,14 +424,14 @@ impl KeyspaceFile {
         (protection != Protection::default()).then(|| (self.name.clone(), protection))
     }
 
-    /// With what is left out, in a cluster of `all` these regions.
+    /// Fills in the defaults of omitted fields. `all` lists the cluster's regions.
     fn settings(self, all: &[String]) -> KeyspaceSettings {
         let usual = match self.value_type.as_str() {
             KEYS_TYPE => Mixing::StrongOnly,
             _ => Mixing::StrongWins,
         };
         let mixing = self.mixing.unwrap_or_else(|| mixing_name(usual).to_owned());
-        // Eventual writes would all be refused there.
+        // These keyspaces would reject every eventual write.
         let level = match (mixing.as_str(), self.value_type.as_str()) {
             ("strong_only", _) | (_, "bundle") => Level::Strong,
             _ => Level::Eventual,
@@ -453,7 +453,7 @@ impl KeyspaceFile {
     }
 }
 
-// Derived with `untagged`, the next two would tell neither the line nor the field of what is wrong within a node or a role.
+// The next two impls are not derived: with `untagged`, an error inside a node or a role would have no line and no field.
 
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Nodes, D::Error> {

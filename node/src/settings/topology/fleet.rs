@@ -10,14 +10,14 @@ use crate::settings::{
 const LIST_THEM: &str = "list the nodes, or start the node with `--join URL`";
 const START_MORE: &str = "start more nodes with `hansa serve --join URL --region REGION`";
 
-/// The nodes that a number chooses among. The default has none, and refuses every number.
+/// The candidates for regions that give only a node count. The default has no nodes, and rejects every count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fleet {
-    /// Those of the topology that runs.
+    /// The nodes of the running topology.
     pub running: Vec<RegionSettings>,
-    /// Those that wait to join.
+    /// The nodes that wait to join.
     pub joining: Vec<RegionSettings>,
-    /// The names of those that leave first.
+    /// The names of the nodes to remove first.
     pub leaving: Vec<String>,
 }
 
@@ -43,7 +43,8 @@ impl Fleet {
         nodes_in(&self.running, region)
     }
 
-    /// So many nodes for a region that has these. Of too many the last by name leave, unless some are named; for too few the first by name join.
+    /// Grows or shrinks a region's `nodes` to `count`. Nodes that were named to leave are removed first, then the last nodes by name.
+    /// Waiting nodes join in the order of their names.
     pub(super) fn counted(
         &self,
         region: &str,
@@ -78,7 +79,7 @@ impl Fleet {
         Ok(nodes.into_iter().chain(joining).take(count).collect())
     }
 
-    /// Refuses a topology that keeps a node which was named to leave: a misspelt name would let another one go.
+    /// Checks that the nodes that were named to leave do leave. Otherwise, a misspelled name would remove another node.
     ///
     /// # Errors
     /// [`SettingsError`] that names the node.
@@ -92,7 +93,7 @@ impl Fleet {
         let problem = |name: &String| {
             let what = match stays(name) {
                 true => format!("node `{name}` would stay in the cluster"),
-                // Where nobody else leaves, the command is repeated.
+                // If no other node leaves, an unknown name means that the command is being repeated.
                 false if another_leaves && !running.contains(&name) => {
                     format!("node `{name}` does not exist")
                 }
@@ -106,12 +107,12 @@ impl Fleet {
 }
 
 impl SettingsError {
-    /// Whether a topology was not read because it has numbers of nodes, and no [`Fleet`] was there to fill them.
+    /// Whether the topology was rejected only because it has node counts and there was no [`Fleet`] to resolve them.
     pub fn has_numbers(&self) -> bool {
         self.problems.iter().all(|it| it.advice == LIST_THEM)
     }
 
-    /// Whether nothing is wrong but that too few nodes wait to join.
+    /// Whether the only problem is that too few nodes wait to join.
     pub fn awaits_nodes(&self) -> bool {
         self.problems.iter().all(|it| it.advice == START_MORE)
     }
@@ -122,7 +123,7 @@ fn nodes_in(regions: &[RegionSettings], name: &str) -> Vec<NodeSettings> {
     named.flat_map(|it| it.nodes.clone()).collect()
 }
 
-/// Sorts `us-10` behind `us-9`.
+/// A sort key that puts `us-10` after `us-9`.
 fn by_number(name: &str) -> (String, usize, String) {
     let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
     (stem.to_owned(), name.len(), name.to_owned())

@@ -18,51 +18,51 @@ use super::zones::grouping;
 use super::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
 use crate::settings::problem::{Problem, SettingsError};
 
-/// A node's names.
+/// The name, region and addresses of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeNames {
-    /// Its own.
+    /// The node's name.
     pub name: String,
     /// Its region.
     pub region: RegionId,
-    /// host:port its peers dial.
+    /// The `host:port` at which peers connect.
     pub peer_address: String,
-    /// host:port clients dial.
+    /// The `host:port` at which clients connect.
     pub client_address: String,
 }
 
-/// A keyspace's name, and what only the edge of the node needs to know of it.
+/// A keyspace's name, and the settings that only the node's services need, not the core.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceNames {
-    /// Its own.
+    /// The keyspace's name.
     pub name: String,
-    /// The level of requests that name none, unless operators chose another one: [`crate::defaults`].
+    /// The level for requests that do not specify one, unless an operator has set another default ([`crate::defaults`]).
     pub default_level: Level,
-    /// Whether nothing of it leaves its regions.
+    /// Whether the keyspace's data must stay in its regions.
     pub restricted: bool,
-    /// Whether it holds the keys of data subjects, and is none for clients.
+    /// Whether the keyspace holds the keys of data subjects. Clients cannot access such a keyspace.
     pub holds_keys: bool,
-    /// The keyspace of the keys under which its values are encrypted.
+    /// The keyspace that holds the encryption keys for this keyspace's values.
     pub encrypted_by: Option<KeyspaceId>,
-    /// The keyspace of which it is a part.
+    /// The parent keyspace, if this keyspace is a part.
     pub part_of: Option<KeyspaceId>,
-    /// What the keys of a part begin with; else empty.
+    /// The key prefix of a part. Empty for other keyspaces.
     pub prefix: String,
-    /// Its own parts, in order.
+    /// The parts of this keyspace, in order.
     pub parts: Vec<KeyspaceId>,
 }
 
-/// Stands between the topology and its [`Numbers`] in the description of a configuration. No TOML text has it.
+/// Separates the topology from its [`Numbers`] in the description of a configuration. Valid TOML never contains this character.
 const NUMBERS_FOLLOW: char = '\0';
 
-/// The topology by name and by number. Numbers are positions in the file, until nodes have come or gone.
+/// The topology by name and by number. The numbers are positions in the file until nodes join or leave.
 #[derive(Clone, Debug)]
 pub struct Names {
     described: TopologySpec,
-    /// The same without what only this node's file restricts.
+    /// Like `described`, but without the restrictions that only this node's file adds.
     decided: TopologySpec,
     configuration: Option<Arc<Configuration>>,
-    /// `None` while they are the positions.
+    /// `None` while the numbers are the positions in the file.
     numbers: Option<Numbers>,
     digest: u128,
     layout: Vec<u64>,
@@ -163,7 +163,7 @@ impl Names {
         })
     }
 
-    /// Those of a configuration. What the node's own file restricts stays restricted, whatever other nodes have decided.
+    /// Builds the names from a configuration. A keyspace that the node's own file restricts stays restricted, whatever the cluster decided.
     pub(crate) fn configured(
         configuration: &Arc<Configuration>,
         own: &Protections,
@@ -198,7 +198,7 @@ impl Names {
         })
     }
 
-    /// What a configuration with these names says of them.
+    /// Encodes these names as the description in a configuration.
     pub(crate) fn description(&self) -> Result<String, SettingsError> {
         let mut text = self.decided.to_text()?;
         if let Some(numbers) = &self.numbers {
@@ -208,7 +208,7 @@ impl Names {
         Ok(text)
     }
 
-    /// The names of a topology that follows this one, in its order.
+    /// Builds the names of the next topology, keeping the order of this topology.
     pub(super) fn followed_by(
         &self,
         next: &TopologySpec,
@@ -249,17 +249,17 @@ impl Names {
             .unwrap_or_else(|| Numbers::of(&self.described))
     }
 
-    /// What its configuration says of moves.
+    /// The rebalancing state in the configuration.
     pub(crate) fn moves(&self) -> Option<&Moves> {
         self.configuration.as_ref().map(|it| &it.moves)
     }
 
-    /// The move that leads to this topology, while it is under way.
+    /// The rebalancing toward this topology, if it is in progress.
     pub(crate) fn under_way(&self) -> Option<&Move> {
         self.moves()?.under_way.as_ref()
     }
 
-    /// The topology that was decided, with the places that it had before the move under way.
+    /// The decided topology with the placement that it had before the current rebalancing.
     pub(crate) fn before_move(&self) -> TopologySpec {
         match self.under_way() {
             Some(under_way) => self.numbers().placed_as(&self.decided, &under_way.from),
@@ -267,40 +267,40 @@ impl Names {
         }
     }
 
-    /// Whether a region serves no client. One that is leaving stays what it was.
+    /// Whether a region is a witness, which serves no clients. A region that is leaving keeps its role.
     pub(crate) fn is_witness(&self, region: RegionId) -> bool {
         let numbers = self.numbers.as_ref();
         let witnesses = numbers.map_or(&self.described.witnesses, |it| &it.witnesses);
         witnesses.contains(self.region_name(region))
     }
 
-    /// Whether a node is one of the topology, or is leaving for it.
+    /// Whether a node is in the topology, or is still leaving in the current rebalancing.
     pub(crate) fn takes_part(&self, node: NodeId) -> bool {
         self.topology.has(node) || self.under_way().is_some_and(|it| it.from.has(node))
     }
 
-    /// All those.
+    /// All nodes that are in the topology or are still leaving it.
     pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &NodeNames)> {
         let all = (0..).map(NodeId).zip(&self.nodes);
         all.filter(|(node, _)| self.takes_part(*node))
     }
 
-    /// The configuration that they are of; `None` for those of a file.
+    /// The configuration that these names come from, or `None` if they come from a file.
     pub(crate) fn configuration(&self) -> Option<&Arc<Configuration>> {
         self.configuration.as_ref()
     }
 
-    /// Its version; 0 without one.
+    /// The version of the configuration, or 0 if there is none.
     pub(crate) fn version(&self) -> u64 {
         self.configuration.as_ref().map_or(0, |it| it.version)
     }
 
-    /// The same in the words of a file.
+    /// The topology in the form of a file.
     pub(crate) fn described(&self) -> &TopologySpec {
         &self.described
     }
 
-    /// The same as the cluster has decided it: what the next change begins with.
+    /// The topology as the cluster decided it, which is the base for the next change.
     pub(crate) fn decided(&self) -> &TopologySpec {
         &self.decided
     }
@@ -310,7 +310,7 @@ impl Names {
         &self.described.topology.cluster_id
     }
 
-    /// The short form of it.
+    /// The cluster's ID in the short form that the core uses.
     pub fn cluster(&self) -> ClusterId {
         self.topology.cluster
     }
@@ -320,25 +320,27 @@ impl Names {
         self.described.topology.epoch
     }
 
-    /// A digest of everything nodes must agree on: cluster id, epoch, names, order and policies. Addresses
-    /// are left out: a node may be dialled differently from elsewhere, and may move.
+    /// A digest of everything that nodes must agree on: the cluster ID, epoch, names, order and policies. Addresses are excluded, because
+    /// they can change and can differ between networks.
     pub fn digest(&self) -> u128 {
         self.digest
     }
 
-    /// What data is stored under: a digest of the regions and nodes in their order and of which nodes share a zone, then one of each
-    /// keyspace (name, type, regions and their roles, replicas, shards, parts, encryption) in order. Policies, levels and addresses may change
-    /// under stored data; in a file these may not, but for keyspaces appended to the end. A move leaves it as it is.
+    /// The layout that stored data depends on, as a list of digests. The first covers the regions and nodes in order, and which nodes share
+    /// a zone. Each keyspace then has one digest of its name, type, regions and their roles, replicas, shards, parts and encryption.
+    ///
+    /// Once a node has data, a file may change policies, levels and addresses, and may append keyspaces, but must keep the rest.
+    /// Rebalancing does not change the layout.
     pub fn layout(&self) -> &[u64] {
         &self.layout
     }
 
-    /// What the core works with.
+    /// The topology as the core uses it.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
     }
 
-    /// The regions' names, also of former ones, in order of their numbers.
+    /// The names of all regions, including former regions, in the order of their numbers.
     pub fn regions(&self) -> &[String] {
         &self.regions
     }
@@ -348,12 +350,12 @@ impl Names {
         &self.nodes
     }
 
-    /// The keyspaces, also dropped ones, in order of their numbers.
+    /// All keyspaces, including dropped keyspaces, in the order of their numbers.
     pub fn keyspaces(&self) -> &[KeyspaceNames] {
         &self.keyspaces
     }
 
-    /// Those that the topology names, with their numbers.
+    /// The keyspaces that are not dropped, with their numbers.
     pub(crate) fn named_keyspaces(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceNames)> {
         let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
         all.filter(|(_, it)| self.keyspace_ids.contains_key(&it.name))
@@ -391,7 +393,7 @@ impl Names {
         self.node_ids.get(name).copied()
     }
 
-    /// Tells the holders of a node number apart. A later holder has a higher value.
+    /// Distinguishes the nodes that have held a node number. A later holder has a higher value.
     pub(crate) fn holder(&self, node: NodeId) -> u64 {
         let numbers = self.numbers.as_ref();
         let numbered = numbers.and_then(|it| it.nodes.get(usize::from(node.0)));
@@ -419,7 +421,7 @@ impl Names {
         zones.get(self.node_name(node)).map(String::as_str)
     }
 
-    /// A node's names.
+    /// The name, region and addresses of a node.
     pub fn node_names(&self, node: NodeId) -> Option<&NodeNames> {
         self.nodes.get(usize::from(node.0))
     }
@@ -430,7 +432,7 @@ impl Names {
             .map_or(RegionId(u8::MAX), |it| it.region)
     }
 
-    /// A keyspace by number; `None` for Hansa's own.
+    /// A keyspace by number. `None` for the system keyspace.
     pub fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
         self.keyspaces.get(usize::from(id.0))
     }
@@ -445,7 +447,7 @@ impl Names {
         self.topology.keyspace(id).map_or(&[], |it| &it.regions)
     }
 
-    /// Their names.
+    /// The names of the regions that hold a keyspace.
     pub fn holder_names(&self, id: KeyspaceId) -> Vec<String> {
         self.holders(id)
             .iter()
@@ -453,14 +455,14 @@ impl Names {
             .collect()
     }
 
-    /// The same as the file lists them.
+    /// The names of a keyspace's regions as the topology file lists them.
     pub(crate) fn listed_holders(&self, id: KeyspaceId) -> Vec<String> {
         let mut all = self.described.topology.keyspaces.iter();
         let listed = all.find(|it| it.name == self.keyspace_name(id));
         listed.map(|it| it.regions.clone()).unwrap_or_default()
     }
 
-    /// The keyspace of which this is a part, or itself.
+    /// The parent of a part, or the keyspace itself if it is not a part.
     pub(crate) fn whole_of(&self, id: KeyspaceId) -> KeyspaceId {
         self.keyspace_names(id)
             .and_then(|it| it.part_of)
@@ -478,7 +480,7 @@ impl Names {
         all.any(|(it, policy)| it.holds_keys && policy.regions.contains(&region))
     }
 
-    /// The keyspace of the keys under which a keyspace's values are encrypted.
+    /// The keyspace that holds the encryption keys for a keyspace's values.
     pub fn keys_of(&self, id: KeyspaceId) -> Option<KeyspaceId> {
         self.keyspace_names(id)?.encrypted_by
     }
@@ -491,7 +493,8 @@ impl Names {
             .filter_map(|part| Some((*part, self.keyspace_names(*part)?.prefix.as_bytes())))
     }
 
-    /// Where a key of a keyspace, or of one of its parts, lives: in the part with the longest prefix of it, else in the keyspace.
+    /// The keyspace that stores a key: the part with the longest matching prefix, or otherwise the parent. `id` can be the parent or a
+    /// part.
     pub fn part_for(&self, id: KeyspaceId, key: &[u8]) -> KeyspaceId {
         let whole = self.whole_of(id);
         let fitting = self
@@ -522,7 +525,7 @@ fn unreadable(error: serde_json::Error) -> Problem {
     )
 }
 
-/// What Hansa keeps for itself, with the first keyspace. Files can not change it, so it is in no digest.
+/// The system keyspace, which is placed like the first keyspace. Files cannot change it, so no digest covers it.
 fn system(first: &Keyspace) -> Keyspace {
     Keyspace {
         value_type: ValueType::Register,
@@ -622,7 +625,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
         }
         out.number(u64::from(keyspace.replicas));
         out.number(u64::from(keyspace.shards));
-        // A new part would hide the rows under its prefix, and other keys all values.
+        // A new part would hide the rows under its prefix, and different encryption keys would hide all values.
         for (name, it) in protections {
             if it.part_of.as_ref() == Some(&keyspace.name) {
                 out.bytes(name.as_bytes());
@@ -631,7 +634,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
             if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
                 out.bytes(keys.as_bytes());
             }
-            // Other voters would not know what was decided.
+            // Different voters would not know the values that were already chosen.
             for region in it.read_only.iter().filter(|_| *name == keyspace.name) {
                 out.bytes(region.as_bytes());
             }
@@ -641,7 +644,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
     std::iter::once(hash(places)).chain(keyspaces).collect()
 }
 
-/// Over the core's canonical encoding, so that it does not depend on how a file is laid out.
+/// Hashes the core's canonical encoding, so that the digest does not depend on the formatting of the file.
 fn digest(described: &TopologySpec) -> u128 {
     let settings = &described.topology;
     let mut out = Encoder::record();
@@ -668,7 +671,7 @@ fn digest(described: &TopologySpec) -> u128 {
         out.bytes(keyspace.default_level.as_bytes());
         out.bytes(keyspace.mixing.as_bytes());
     }
-    // Behind everything else: a topology without any has the digest it had before there were such.
+    // These fields come last, so that a topology without them has the same digest as in older versions.
     for (at, keyspace) in settings.keyspaces.iter().enumerate() {
         if let Some(ttl) = keyspace.ttl.as_deref().and_then(ttl_from) {
             out.number(at as u64);

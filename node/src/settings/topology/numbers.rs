@@ -65,17 +65,17 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// All regions that a cluster ever had, and the latest holder of each node number, each at the place of its number.
+/// All regions that a cluster has ever had, and the latest holder of each node number, both indexed by number.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Numbers {
     pub(super) regions: Vec<String>,
     pub(super) nodes: Vec<Numbered>,
-    /// What [`Names::layout`] was when each of its parts was first stored under.
+    /// Each element of [`Names::layout`], as it was when data was first stored under it.
     pub(super) layout: Vec<u64>,
-    /// The other keyspaces have the numbers between theirs, in the order of the topology.
+    /// The dropped keyspaces. The other keyspaces take the remaining numbers, in the order of the topology.
     #[serde(default, skip_serializing_if = "Dropped::is_empty")]
     pub(super) dropped: Dropped,
-    /// The regions that were witnesses when a topology named them last.
+    /// The regions that were witnesses in the last topology that listed them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) witnesses: BTreeSet<String>,
     /// The zones before the move in progress, which a rollback restores. Meaningless if no move is in progress.
@@ -83,7 +83,7 @@ pub(crate) struct Numbers {
     pub(super) previous_zones: Zones,
 }
 
-/// A node.
+/// The holder of a node number.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Numbered {
     pub(super) node: NodeSettings,
@@ -99,7 +99,7 @@ pub(super) struct Numbered {
 }
 
 impl Numbers {
-    /// Those of a file.
+    /// Numbers the regions and nodes of a file by position.
     pub(super) fn of(file: &TopologySpec) -> Numbers {
         let none = Numbers {
             regions: Vec::new(),
@@ -162,7 +162,7 @@ impl Numbers {
         reused.map_or(self.nodes.len(), |(_, at)| at)
     }
 
-    /// The same where these are the nodes. A node that `is_leaving` and is named again stays, with its number.
+    /// Assigns numbers to the nodes of `next`. A node that `is_leaving` and is listed again stays, and keeps its number.
     fn assigned(
         mut self,
         next: &TopologySpec,
@@ -221,7 +221,7 @@ impl Numbers {
         newest
     }
 
-    /// A file with the nodes of an earlier topology, and its keyspaces where that has them.
+    /// Returns `file` with the nodes and the keyspace placement of an earlier topology.
     pub(super) fn placed_as(&self, file: &TopologySpec, earlier: &Topology) -> TopologySpec {
         let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
         let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
@@ -237,7 +237,7 @@ impl Numbers {
         let mut placed = file.clone();
         placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
         placed.zones.clone_from(&self.previous_zones);
-        // One that had fewer nodes than replicas was a witness, whatever the change has made it.
+        // A region with fewer nodes than replicas was a witness, whatever its role is after the change.
         let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
             let mut held = earlier
                 .keyspaces

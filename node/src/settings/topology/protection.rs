@@ -11,28 +11,28 @@ use crate::settings::problem::Problem;
 /// The type of a keyspace that holds a key for each data subject.
 pub const KEYS_TYPE: &str = hansa_backup::selection::KEYS_TYPE;
 
-/// Those of the keyspaces that have any, by name.
+/// The protections by keyspace name. Keyspaces without any protection are omitted.
 pub type Protections = BTreeMap<String, Protection>;
 
-/// What protects one keyspace.
+/// The protection settings of one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Protection {
-    /// Whether nothing of it leaves its regions.
+    /// Whether the keyspace's data must stay in its regions.
     pub restricted: bool,
-    /// The keyspace whose keys that begin with `prefix` live here.
+    /// The parent keyspace. This keyspace stores the parent's keys that start with `prefix`.
     pub part_of: Option<String>,
-    /// Of a part; else empty.
+    /// The key prefix of a part. Empty for other keyspaces.
     pub prefix: String,
-    /// The keyspace of type `keys` under whose keys its values are encrypted.
+    /// The keyspace of type `keys` that holds the encryption keys for this keyspace's values.
     pub encrypted_by: Option<String>,
-    /// Those of its regions that serve its reads, and neither write it nor vote on it.
+    /// The regions that serve reads of the keyspace, but do not write it or vote on it.
     pub read_only: BTreeSet<String>,
 }
 
-/// A field, what is wrong with it, and what to do.
+/// A field, its problem, and the fix.
 type FieldProblem = (&'static str, String, &'static str);
 
-/// Everything that is wrong with them.
+/// Validates the protections, and returns all problems.
 pub(super) fn problems(topology: &TopologySettings, all: &Protections) -> Vec<Problem> {
     let mut problems = Vec::new();
     for name in all
@@ -121,7 +121,7 @@ fn of_part(
             "use the same value in both keyspaces",
         ));
     }
-    // Clients name the whole keyspace, and must get the same of all its keys.
+    // Clients address the parent keyspace, so all its keys must behave the same.
     let alike = [
         ("type", &part.value_type, &whole.value_type),
         ("mixing", &part.mixing, &whole.mixing),
@@ -135,7 +135,7 @@ fn of_part(
     ))
 }
 
-/// The field by which keys of a part would escape what is promised of the whole keyspace: its erasures, or its border.
+/// The setting, if any, that would let a part escape the erasure or residency guarantees of its parent.
 fn laxer(
     part: &KeyspaceSettings,
     own: &Protection,

@@ -10,26 +10,26 @@ use super::file::NodeEntry;
 use crate::settings::{NodePool, Place, Problem, SettingsError, TopologySpec};
 
 impl TopologySpec {
-    /// The same with single values set, each `PATH=VALUE`.
+    /// Returns the topology with these `PATH=VALUE` overrides applied.
     ///
     /// # Errors
-    /// [`SettingsError`] when one is no such thing, or what comes of them has problems.
+    /// [`SettingsError`] if an override is invalid, or if the result has problems.
     pub fn with_values(&self, set: &[String]) -> Result<TopologySpec, SettingsError> {
         NodePool::default().with_values(self, set)
     }
 }
 
 impl NodePool {
-    /// As [`TopologySpec::with_values`], where a value may be the number of a region's nodes.
+    /// Like [`TopologySpec::with_values`], but an override can also set the node count of a region.
     ///
     /// # Errors
-    /// The same, and when too few nodes wait to join, or one stays that was named to leave.
+    /// The errors of that method. Also fails if too few nodes wait to join, or if a node that was named to leave would stay.
     pub fn with_values(
         &self,
         topology: &TopologySpec,
         set: &[String],
     ) -> Result<TopologySpec, SettingsError> {
-        // Lines of a text that nobody has seen tell nothing.
+        // Report the flag, because line numbers in the generated text mean nothing to the user.
         let flag = Place::Flag("--set".into());
         let next = self.assigned(topology, set).map_err(|it| it.at(&flag))?;
         self.fleet.check_leaving(&next.topology)?;
@@ -41,7 +41,7 @@ impl NodePool {
         topology: &TopologySpec,
         set: &[String],
     ) -> Result<TopologySpec, SettingsError> {
-        // Roles are kept aside, so that they stay where a keyspace gets other regions.
+        // Set the read-only roles aside, so that they survive a change of a keyspace's regions.
         let mut plain = topology.clone();
         for name in topology.protections.keys() {
             plain.set_read_only(name, &BTreeSet::new());
@@ -79,7 +79,7 @@ impl NodePool {
         Ok(next)
     }
 
-    /// Gives a region so many nodes.
+    /// Sets the node count of a region.
     fn count(&self, file: &mut Table, name: &str, value: &str) -> Result<(), Problem> {
         let count = value.parse();
         let count =
@@ -114,7 +114,7 @@ fn unreadable(error: impl ToString) -> Problem {
     Problem::new("", error.to_string(), "check the values passed to --set")
 }
 
-/// Kind, name, field and value. Names may have dots, kinds and fields have none.
+/// Splits an assignment into kind, name, field and value. Only the name can contain dots in the path.
 fn parts(assignment: &str) -> Option<(&str, &str, &str, &str)> {
     let (path, value) = assignment.split_once('=')?;
     let (kind, rest) = path.split_once('.')?;
@@ -126,7 +126,8 @@ fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim)
 }
 
-/// Whether an assignment takes a whole thing out of a file, which is done then. Also one that is not there: a command may be repeated.
+/// Applies an assignment that removes a whole entry, and returns whether it was such an assignment. The entry may already be absent,
+/// so that a command can be repeated.
 fn leaves_out(file: &mut Table, assignment: &str) -> bool {
     let path = assignment.strip_suffix("=none");
     let (name, removed) = match path.and_then(|it| it.split_once('.')) {
@@ -183,7 +184,7 @@ fn is_named(thing: &Value, name: &str) -> bool {
     thing.get("name").and_then(Value::as_str) == Some(name)
 }
 
-/// One of a list of a table; a new one where it has none of that name.
+/// Finds the entry with this name in a table's list, and creates the entry if it is missing.
 fn named<'a>(table: &'a mut Table, list: &str, name: &str) -> Option<&'a mut Table> {
     let all = table
         .entry(list)
@@ -195,7 +196,7 @@ fn named<'a>(table: &'a mut Table, list: &str, name: &str) -> Option<&'a mut Tab
     all.iter_mut().find(|it| is_named(it, name))?.as_table_mut()
 }
 
-/// Sees to it that a region has a node; `None` where another one has it.
+/// Adds a node to a region unless it is already there. Returns `None` if the node is in another region.
 fn add_node(file: &mut Table, name: &str, region: &str) -> Option<()> {
     let is_known = node_named(file, name).is_some();
     let region = named(file, "regions", region)?;
@@ -206,7 +207,7 @@ fn add_node(file: &mut Table, name: &str, region: &str) -> Option<()> {
     named(region, "nodes", name).map(drop)
 }
 
-/// Takes a node out of a file, and its region with the last one; `None` where there is no such node.
+/// Removes a node, and also its region if that becomes empty. Returns `None` if there is no such node.
 fn remove_node(file: &mut Table, name: &str) -> Option<()> {
     let mut regions = file.get_mut("regions")?.as_array_mut()?.iter_mut();
     let (region, is_empty) = regions.find_map(|region| {
@@ -221,7 +222,7 @@ fn remove_node(file: &mut Table, name: &str) -> Option<()> {
     Some(())
 }
 
-/// Takes a region out of a file and of its keyspaces; `None` where there is no such region.
+/// Removes a region from a file and from its keyspaces. Returns `None` if there is no such region.
 fn remove_region(file: &mut Table, name: &str) -> Option<()> {
     remove(file, "regions", name)?;
     let keyspaces = file.get_mut("keyspaces").and_then(Value::as_array_mut);
@@ -232,7 +233,7 @@ fn remove_region(file: &mut Table, name: &str) -> Option<()> {
     Some(())
 }
 
-/// Takes one out of a list of a file; `None` where it has none of that name.
+/// Removes the entry with this name from a list. Returns `None` if there is no such entry.
 fn remove(file: &mut Table, list: &str, name: &str) -> Option<()> {
     let all = file.get_mut(list)?.as_array_mut()?;
     all.remove(all.iter().position(|it| is_named(it, name))?);
