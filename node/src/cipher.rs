@@ -11,15 +11,15 @@ pub fn sha256(bytes: &[u8]) -> String {
     hex(digest(&SHA256, bytes).as_ref())
 }
 
-/// The SHA-256 of a certificate's public key: what `denied` in the access rules names.
+/// The SHA-256 of a certificate's public key, as listed under `denied` in the access rules.
 pub fn fingerprint(certificate: &[u8]) -> Option<String> {
     hansa_certs::tls::public_key_in(certificate).map(|key| sha256(&key))
 }
 
-/// Lower-case hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a String can not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })

@@ -35,10 +35,10 @@ use crate::store::{Store, StoreError};
 /// The name of the copy in the data directory.
 const FILE: &str = "configuration";
 
-/// The names with which a node starts: those of the configuration that it has kept, else those of its file.
+/// Returns the topology with which a node starts: its saved configuration if it has one, and otherwise its topology file.
 ///
 /// # Errors
-/// [`SettingsError`] when they have problems, or do not name this node.
+/// [`SettingsError`] if the topology has problems or does not contain this node.
 pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
     startup_names(&settings.clone().into())
 }
@@ -61,27 +61,27 @@ pub fn startup_names(settings: &ServerSettings) -> Result<Arc<Names>, SettingsEr
     }
 }
 
-/// Whether a data directory has the copy of a configuration: its node has been one of the cluster.
+/// Whether a data directory has a copy of the configuration, which means that its node has been a cluster member.
 pub fn is_kept(data_dir: &Path) -> bool {
     data_dir.join(FILE).exists()
 }
 
-/// Where a node that joins without a topology file keeps the one that it has fetched. Later starts go by it, whether the node that
-/// told it is there or not.
+/// The path at which a node that joins by URL saves the topology that it fetched. Later startups use this file, so they do not depend on
+/// the node that supplied it.
 pub fn fetched_file(data_dir: &Path) -> PathBuf {
     data_dir.join("fetched-topology.toml")
 }
 
-/// Writes that file, whole or not at all.
+/// Atomically writes the file at [`fetched_file`].
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub fn keep_fetched(data_dir: &Path, text: &str) -> io::Result<()> {
     make_durable(data_dir)?;
     replace_file(&fetched_file(data_dir), text.as_bytes())
 }
 
-/// The names of a configuration, if a node with these settings can go by them.
+/// Returns the topology of a configuration, if it is valid for a node with these settings.
 pub(crate) fn names_of(
     configuration: &Arc<Configuration>,
     settings: &Settings,
@@ -98,7 +98,7 @@ pub(crate) fn names_of(
         witnesses,
         ..settings.clone()
     };
-    // A node that is leaving goes on as it was, and so may the files of the others.
+    // A node that is leaving keeps running with its settings, and the files of other nodes may still name it.
     let is_member = |name: &String| names.node(name).is_some_and(|it| names.topology().has(it));
     configured.dial.retain(|name, _| is_member(name));
     if is_member(&settings.node) || names.node(&settings.node).is_none() {
@@ -128,7 +128,7 @@ fn write(dir: &Path, configuration: &Configuration) -> io::Result<()> {
     )
 }
 
-/// Whether nothing is stored under the number of a keyspace.
+/// Whether the store has no rows, slots or log entries.
 pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
     let mut is_empty = true;
     for family in [Family::Data, Family::Slot, Family::Log] {
@@ -141,8 +141,8 @@ pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
     Ok(is_empty)
 }
 
-/// Has the next start go by a configuration that numbers things otherwise than this node's file, with a new store. Nothing is changed, and
-/// `false` returned, where the stopped node holds anything under the numbers of its file.
+/// Makes the next startup use a new store and a configuration whose numbering differs from this node's topology file. If the stopped node
+/// has stored data under the old numbering, returns `false` and changes nothing.
 pub(crate) fn begin_anew(
     dir: &Path,
     store: &dyn Store,
@@ -154,7 +154,7 @@ pub(crate) fn begin_anew(
     let Some(identity) = identity.filter(|_| is_empty) else {
         return Ok(false);
     };
-    // First, so that a crash between the two leaves a directory that fits the file as well.
+    // Write the identity first, so that a crash between the two writes leaves a directory that still fits the topology file.
     let unused = Identity {
         layout: Vec::new(),
         ..identity.for_new_store()
@@ -175,12 +175,12 @@ pub(crate) struct ConfigurationFollower {
     pub(crate) greeting: Arc<Greeting>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) keys: Option<Arc<Keyring>>,
-    /// The version that was looked at last, and the one that the copy holds.
+    /// The last configuration version that was seen, and the version of the copy in the data directory.
     pub(crate) versions: (u64, u64),
 }
 
 impl ConfigurationFollower {
-    /// Catches up with the store, which may hold a newer configuration than its copy, and follows until the driver ends.
+    /// Catches up with the store, which may be newer than the copy, and then applies each new configuration until the driver ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.tell_drift(names);
         if let Some(kept) = names.configuration() {
@@ -194,7 +194,7 @@ impl ConfigurationFollower {
         }));
     }
 
-    /// Goes by the newest configuration that the core knows.
+    /// Applies the newest configuration that the core knows.
     async fn catch_up(&mut self) {
         let (seen, kept) = self.versions;
         let newest = self.driver.status().configuration.clone();
@@ -208,7 +208,7 @@ impl ConfigurationFollower {
         let is_news = newest.version > seen;
         self.versions.0 = newest.version;
         let names = names_of(&newest, &self.settings);
-        // A later node has this one's name: by that copy the next start would take this store for that one's.
+        // If a newer node has this node's name, do not save the copy: the next startup would mistake this store for the newer node's.
         let is_another = names
             .as_ref()
             .is_ok_and(|it| it.node(&self.settings.node) != Some(self.me));
@@ -237,7 +237,7 @@ impl ConfigurationFollower {
         }
     }
 
-    /// Writes the copy, and makes data keys for new keyspaces.
+    /// Writes the copy, and creates data keys for new keyspaces.
     async fn keep(&self, newest: &Arc<Configuration>) -> io::Result<()> {
         let (dir, keys, newest) = (
             self.settings.data_dir.clone(),
@@ -265,10 +265,10 @@ impl ConfigurationFollower {
         }
     }
 
-    /// Says how the node's file differs from what it goes by.
+    /// Reports how the node's topology file differs from the configuration.
     fn tell_drift(&self, names: &Arc<Names>) {
         if names.version() == 0 {
-            // It goes by that file.
+            // The node uses the file itself, so there is no drift.
             return;
         }
         let drift = match self.settings.is_fetched {

@@ -25,16 +25,16 @@ use crate::store::directory::replace_file;
 /// The format that is written, and the newest that is read.
 const FORMAT: u32 = 1;
 
-/// The levels, by the number that stands for them in memory.
+/// The levels, indexed by the number that represents them in memory.
 const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
-/// What operators chose.
+/// The default levels that operators have set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Chosen {
     format: u32,
-    /// Rises with every change; 0 before the first.
+    /// Increases with every change. 0 before the first change.
     pub version: u64,
-    /// The words for the levels, by keyspace. One that is missing has the level of the topology file.
+    /// Level names by keyspace. A keyspace that is not listed uses the level from the topology file.
     levels: BTreeMap<String, String>,
 }
 
@@ -49,10 +49,10 @@ impl Default for Chosen {
 }
 
 impl Chosen {
-    /// Reads what [`Chosen::to_bytes`] wrote.
+    /// Decodes the output of [`Chosen::to_bytes`].
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the problem if the JSON is invalid or has an unsupported format.
     pub fn from_bytes(bytes: &[u8]) -> Result<Chosen, String> {
         let chosen: Chosen = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         match chosen.format {
@@ -64,18 +64,18 @@ impl Chosen {
         }
     }
 
-    /// As it is stored.
+    /// Encodes the levels for storage.
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Texts and numbers always have a form in JSON.
+        // Serializing strings and numbers to JSON cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// What was chosen for a keyspace.
+    /// The level that was set for a keyspace, if any.
     pub fn level(&self, keyspace: &str) -> Option<Level> {
         self.levels.get(keyspace).and_then(|word| level_from(word))
     }
 
-    /// The next version, with another level for one keyspace; `None` for that of the topology file.
+    /// Returns the next version, with a new level for one keyspace. `None` restores the level from the topology file.
     #[must_use]
     pub fn with(&self, keyspace: &str, level: Option<Level>) -> Chosen {
         let mut next = self.clone();
@@ -94,18 +94,18 @@ impl Chosen {
 struct KeyspaceLevel {
     /// Its position in [`LEVELS`].
     level: AtomicU8,
-    /// Whoever saw a later clock value than this, at any node, came to this one after it had taken the level over. At its start at the
-    /// latest.
+    /// A client that has seen a later clock value than this, on any node, reached this node after the node adopted the level. The
+    /// value is first set at startup.
     since: AtomicU64,
 }
 
-/// The default levels as this node applies them now. Asked by every request.
+/// The default levels that this node currently applies. Every request reads them.
 pub struct DefaultLevels {
     path: PathBuf,
-    /// By the keyspace's number; there is a place for each that may come.
+    /// Indexed by keyspace number, with an entry for every possible keyspace.
     current: Vec<KeyspaceLevel>,
     chosen: Mutex<StoredLevels>,
-    /// That of what was chosen: asked without waiting for the disk.
+    /// The version of `chosen`, readable without waiting for the disk.
     version: AtomicU64,
 }
 
@@ -116,8 +116,8 @@ struct StoredLevels {
 }
 
 impl DefaultLevels {
-    /// Those that the file at `path` holds, or else those of the topology. A file that can not be used is as good as none: the
-    /// other nodes know what stood in it.
+    /// Loads the levels from the file at `path`, and uses the topology's levels for the rest. An unusable file is ignored, because the
+    /// other nodes have its contents.
     pub fn open(names: Arc<Names>, path: PathBuf, clock: impl Fn() -> Hlc) -> DefaultLevels {
         let chosen = match fs::read(&path) {
             Ok(bytes) => Chosen::from_bytes(&bytes),
@@ -148,7 +148,7 @@ impl DefaultLevels {
         levels
     }
 
-    /// The topology has other levels, or more keyspaces. May wait for the disk.
+    /// Applies a new topology, which may have other levels or more keyspaces. May wait for the disk.
     pub(crate) fn go_by(&self, names: &Arc<Names>, clock: impl Fn() -> Hlc) {
         let mut kept = self.kept();
         kept.names = Arc::clone(names);
@@ -167,26 +167,26 @@ impl DefaultLevels {
         LEVELS[usize::from(level)]
     }
 
-    /// Since when it has been that one here, without a break and as far as this start remembers.
+    /// The time since which this node has continuously applied the keyspace's current level. Not earlier than the latest startup.
     pub fn since(&self, keyspace: KeyspaceId) -> Hlc {
         let current = self.current.get(usize::from(keyspace.0));
         Hlc(current.map_or(u64::MAX, |it| it.since.load(Ordering::Relaxed)))
     }
 
-    /// The version of what was chosen.
+    /// The version of the levels that operators have set.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// What was chosen, as far as this node knows. May wait for the disk.
+    /// The levels that operators have set, as far as this node knows. May wait for the disk.
     pub fn chosen(&self) -> Chosen {
         self.kept().chosen.clone()
     }
 
-    /// Takes over what was chosen, unless it is older than what is known, and writes it to the disk.
+    /// Adopts these levels unless they are older than the current version, and saves them to disk.
     ///
     /// # Errors
-    /// When it can not be written: it counts, and the next call tries again.
+    /// Any error from writing the file. The levels still apply, and the next call retries the write.
     pub fn take(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) -> io::Result<()> {
         let mut kept = self.kept();
         if chosen.version >= kept.chosen.version && *chosen != kept.chosen {
@@ -207,7 +207,7 @@ impl DefaultLevels {
                 .unwrap_or(keyspace.default_level);
             let level = LEVELS.iter().position(|it| *it == level).unwrap_or(0) as u8;
             if current.level.load(Ordering::Relaxed) != level {
-                // Whoever sees the new level sees this, or what comes after it.
+                // A thread that sees the new level also sees this value or a later one.
                 current.since.store(u64::MAX, Ordering::Release);
                 current.level.store(level, Ordering::Release);
                 current
@@ -219,12 +219,12 @@ impl DefaultLevels {
     }
 
     fn kept(&self) -> MutexGuard<'_, StoredLevels> {
-        // A panic elsewhere leaves what was there before.
+        // Poisoning is harmless: the stored levels are valid at every moment.
         self.chosen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A clock value that nobody has seen yet: other nodes may be ahead by so much.
+/// A clock value that no node has reached yet, allowing for the maximum clock skew.
 fn behind_all(now: Hlc) -> Hlc {
     Hlc(now
         .0

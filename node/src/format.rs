@@ -9,14 +9,14 @@
 //! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
 //! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
 
-/// The format of the first release, and the oldest there is.
+/// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;
 
 /// The format of this version.
 pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_3;
 
-/// The variable that lets a development build stand for the next version, for tests of upgrades: it reads format `CURRENT + 1`,
-/// too, and writes it as that version would. A release build refuses it.
+/// The environment variable that makes a development build act as the next version, for upgrade tests. The build then also reads and writes
+/// format `CURRENT + 1`. A release build rejects the variable.
 pub const NEXT_VERSION: &str = "HANSA_NEXT_VERSION";
 
 /// The newest format that this process reads.

@@ -29,7 +29,7 @@ use crate::metrics::Metrics;
 use crate::settings::{LiveNames, Names};
 use crate::store::Store;
 
-/// The first words of a node, and what it takes from those of the others.
+/// Builds this node's handshake, and processes the handshakes of its peers.
 pub struct Greeting {
     me: NodeId,
     names: LiveNames,
@@ -39,7 +39,7 @@ pub struct Greeting {
 }
 
 impl Greeting {
-    /// That of node `me`.
+    /// Creates the handshake of node `me` for a fixed topology.
     pub fn new(names: &Names, me: NodeId, opened: Opened, formats: Formats) -> Arc<Greeting> {
         let names = LiveNames::new(Arc::new(names.clone()));
         Greeting::live(names, me, opened, formats)
@@ -83,12 +83,13 @@ impl Greeting {
         self.formats.decide(|heard| heard.epoch = names.epoch());
     }
 
-    /// As it is now.
+    /// Builds the handshake message from the current topology and stored format.
     pub fn hello(&self) -> PeerHello {
         let (names, written) = (self.names.get(), self.formats.written());
         PeerHello {
             format_version: written.into(),
-            // Capped, so that one node's `format_max` holds all back: it could not go back with what they tell it in a newer one.
+            // Capped, so that one node's `format_max` holds back all nodes. A node that received data in a newer format could not
+            // be rolled back.
             newest_format: self.formats.most.max(written).into(),
             topology_epoch: names.epoch(),
             topology_digest: names.digest().to_be_bytes().to_vec().into(),
@@ -101,7 +102,7 @@ impl Greeting {
         }
     }
 
-    /// A peer has greeted.
+    /// Records the handshake of a peer.
     pub fn heard(&self, peer: NodeId, theirs: &PeerHello) {
         let newest = u8::try_from(theirs.newest_format);
         if !theirs.configuration.is_empty() {
@@ -117,7 +118,7 @@ impl Greeting {
         self.formats.written() >= FORMAT_3
     }
 
-    /// Whether a node, which may be this one, is known to take this format.
+    /// Whether a node, which may be this node, is known to accept this format.
     pub(crate) fn reads(&self, node: NodeId, format: u8) -> bool {
         let heard = self.formats.heard.lock();
         let heard = heard.unwrap_or_else(PoisonError::into_inner);
@@ -128,7 +129,7 @@ impl Greeting {
     }
 }
 
-/// What all nodes read, as far as this one was told, and what it therefore writes.
+/// Tracks the formats that the other nodes read, and selects the format that this node writes.
 pub struct Formats {
     store: Arc<dyn Store>,
     metrics: Arc<Metrics>,
@@ -143,7 +144,7 @@ struct FormatState {
     written: u8,
     /// The format that the cluster has agreed on permanently; `written` is never lower.
     agreed: u8,
-    /// How many other nodes there are.
+    /// The number of other nodes.
     others: usize,
     /// The newest format that each other node reads.
     newest: BTreeMap<NodeId, u8>,
@@ -154,7 +155,7 @@ struct FormatState {
 }
 
 impl Formats {
-    /// Of a node with so many `others`, that writes no format above `most`.
+    /// Creates the state for a node that has `others` peers and writes no format above `most`.
     pub fn new(
         (store, metrics): (Arc<dyn Store>, Arc<Metrics>),
         others: usize,
@@ -185,7 +186,8 @@ impl Formats {
         formats
     }
 
-    /// Takes over a format that a peer writes, or that an earlier start wrote, if the agreement on that format is permanent.
+    /// Adopts a format that a peer writes, or that this node wrote before a restart, if the agreement on that format is
+    /// permanent.
     fn adopt(&self, format: u64) {
         let format = u8::try_from(format).ok();
         let permanent = format.filter(|it| (FORMAT_3..=format::newest()).contains(it));
@@ -199,7 +201,7 @@ impl Formats {
         });
     }
 
-    /// The same, which also tells the core what all nodes read.
+    /// Attaches the driver, so that the core is notified of the format that all nodes read.
     pub(crate) fn telling(mut self, driver: DriverHandle) -> Formats {
         self.driver = Some(driver);
         self.decide(|_| {});
@@ -212,14 +214,14 @@ impl Formats {
         heard.unwrap_or_else(PoisonError::into_inner).written
     }
 
-    /// A node has said up to which format it reads.
+    /// Records the newest format that a node reads.
     pub fn reads(&self, node: NodeId, newest: u8) {
         self.decide(|heard| {
             heard.newest.insert(node, newest);
         });
     }
 
-    /// These are the other nodes now. What one said that has left counts no more, neither for a format nor against it.
+    /// Sets the current peers. A node that has left does not affect the choice of the format.
     fn among(&self, others: &BTreeSet<NodeId>) {
         self.decide(|heard| {
             heard.others = others.len();
@@ -228,7 +230,7 @@ impl Formats {
     }
 
     fn decide(&self, learn: impl FnOnce(&mut FormatState)) {
-        // A panic elsewhere leaves whole numbers.
+        // Poisoning is harmless: the state is valid at every moment.
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
@@ -255,7 +257,7 @@ impl Formats {
         }
         self.store.write_format(written);
         self.metrics.writes_format(written);
-        // Behind the store: the record in which the core notes it shuts older versions out.
+        // Notify the core after the store, because the core's record of the format must lock out older versions.
         if let Some(driver) = self.driver.as_ref().filter(|_| written > FORMAT) {
             driver.format(written);
         }
@@ -354,10 +356,10 @@ mod tests {
         assert!(greeting.writes_format_3());
     }
 
-    /// What a node writes that reads up to `most`, and is told these things one after the other.
+    /// The format that a node writes after each report in `told`, if the node itself reads formats up to `most`.
     fn written(others: usize, most: u8, told: &[(u16, u8)]) -> Vec<u8> {
         let mut formats = started(None, others, None);
-        // Whichever formats this build reads.
+        // Set directly, so that the test does not depend on the formats that this build reads.
         formats.most = most;
         let told = told.iter().map(|(node, newest)| {
             formats.reads(NodeId(*node), *newest);

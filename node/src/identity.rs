@@ -23,53 +23,53 @@ const TITLE: &str = "hansa node";
 /// The version of the file. Later versions keep the first two lines.
 const FORMAT: u32 = 1;
 
-/// What the file says.
+/// The contents of the identity file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The cluster's textual id.
     pub cluster_id: String,
     /// The node's name.
     pub node: String,
-    /// Random, never zero; a new one whenever data may have been lost.
+    /// A random, nonzero number that is replaced whenever data may have been lost.
     pub incarnation: u32,
-    /// The number of the newest start, 0 before the first: [`next_start`] of the one before. It follows the
-    /// clock, so a node whose whole disk was replaced is above its earlier starts, which its peers have fenced.
+    /// The number of the latest startup, computed by [`next_start`], or 0 before the first. It follows the clock, so even a node
+    /// whose disk was replaced gets a higher number than its earlier startups, which its peers have fenced.
     pub start: u64,
-    /// Whether the node lost data at some time and was not yet readmitted to voting.
+    /// Whether the node has lost data and has not yet been readmitted as a voter.
     pub lost: bool,
-    /// Whether the store and the sequence file of this incarnation were made. While they were not, nothing
-    /// was ever acknowledged under it.
+    /// Whether the store and the sequence file of this incarnation have been created. Until then, no write was acknowledged under
+    /// this incarnation.
     pub prepared: bool,
-    /// The topology the data was stored under: [`crate::settings::Names::layout`].
+    /// The layout of the topology that the data was written with: [`crate::settings::Names::layout`].
     pub layout: Vec<u64>,
 }
 
 /// Why the identity is not usable. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The directory belongs to somebody else.
+    /// The directory belongs to another node or cluster.
     #[error("the data directory {} belongs to node `{found_node}` of cluster `{found_cluster}`, not to node `{node}` of \
              cluster `{cluster}`; use the settings of the node that owns the directory, or give this node its own data \
              directory", dir.display())]
     SomebodyElse {
         /// The data directory.
         dir: PathBuf,
-        /// The node it belongs to.
+        /// The node that owns the directory.
         found_node: String,
-        /// The cluster it belongs to.
+        /// The cluster of the node that owns the directory.
         found_cluster: String,
-        /// The node that was to be started.
+        /// The node that tried to start.
         node: String,
-        /// Its cluster.
+        /// The cluster of the node that tried to start.
         cluster: String,
     },
-    /// The file does not hold what was written.
+    /// The file is malformed or fails its checksum.
     #[error("the identity file {} is damaged; run `hansa serve --rebuild` once to rebuild the node from its peers", path.display())]
     Damaged {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// The topology is not the one the data was stored under.
+    /// The topology differs from the topology that the data was written with.
     #[error("the topology differs from the topology that the data in {} was written with. Once a node has data, you \
              cannot change, rename or reorder regions, nodes or keyspaces by editing the topology file; you can only \
              append keyspaces. To fix this, restore the previous topology file and make the change with `hansa \
@@ -78,28 +78,28 @@ pub enum IdentityError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// A later version wrote it.
+    /// A newer version of Hansa wrote the file.
     #[error("the identity file {} has format {found}, but this version of Hansa reads formats up to {FORMAT}; run the \
              version that wrote the file", path.display())]
     NewerFormat {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: u32,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// To which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Nonzero and random: never used before, but for one chance in four thousand million.
+/// A random, nonzero incarnation. The chance that it equals a given earlier one is one in four billion.
 fn fresh_incarnation() -> u32 {
     rand::random_range(1..=u32::MAX)
 }
@@ -118,7 +118,8 @@ impl Identity {
         }
     }
 
-    /// The same node before it makes another store, under a new incarnation: places in the logs of the old one may have been used.
+    /// Returns the identity for a new store. It has a new incarnation, because log positions of the old incarnation may have been
+    /// used.
     pub(crate) fn for_new_store(self) -> Identity {
         Identity {
             incarnation: fresh_incarnation(),
@@ -127,7 +128,7 @@ impl Identity {
         }
     }
 
-    /// Reads the file at `path`; `None` when there is none.
+    /// Reads the file at `path`. Returns `None` if the file does not exist.
     ///
     /// # Errors
     /// [`IdentityError::Damaged`], [`IdentityError::NewerFormat`], [`IdentityError::Io`].
@@ -164,10 +165,10 @@ impl Identity {
         written.map_err(io_error("writing", path))
     }
 
-    /// Whether it is the identity of this node.
+    /// Checks that this identity belongs to the given node and cluster.
     ///
     /// # Errors
-    /// [`IdentityError::SomebodyElse`], naming both.
+    /// [`IdentityError::SomebodyElse`], which names both nodes.
     pub fn check(&self, dir: &Path, cluster_id: &str, node: &str) -> Result<(), IdentityError> {
         if self.cluster_id == cluster_id && self.node == node {
             return Ok(());
@@ -181,8 +182,8 @@ impl Identity {
         })
     }
 
-    /// Takes over a topology that differs from the one the data was stored under by appended keyspaces at
-    /// most; it is written down with the next start.
+    /// Adopts the layout of a topology that has at most appended keyspaces to the stored layout. The next call of
+    /// [`Identity::begin_start`] saves it.
     ///
     /// # Errors
     /// [`IdentityError::TopologyChanged`] when anything else differs.
@@ -196,16 +197,16 @@ impl Identity {
         Ok(())
     }
 
-    /// Numbers a further start, durably: the number holds from when this returns.
+    /// Assigns the next start number, which is durable when this returns.
     ///
     /// # Errors
-    /// [`IdentityError::Io`]; the number is then the old one.
+    /// [`IdentityError::Io`]. The start number is then unchanged.
     pub fn begin_start(&mut self, path: &Path) -> Result<u64, IdentityError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let drawn = || next_start(self.start, since.unwrap_or_default(), rand::random());
         let counted = DiskRules::of_process().broken(DiskMutant::StartCounted);
         let next = Identity {
-            // A clock before 1970 counts as none.
+            // A clock before 1970 counts as zero.
             start: if counted { self.start + 1 } else { drawn() },
             ..self.clone()
         };

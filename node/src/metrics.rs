@@ -51,18 +51,18 @@ use self::streams::StreamMetrics;
 pub(crate) use self::streams::WAITS;
 use self::verification::VerificationMetrics;
 
-/// One metric of the catalogue.
+/// One metric in the catalog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Described {
-    /// Its name as Prometheus shows it, without suffixes of histograms.
+    /// The name as Prometheus shows it, without the suffixes of histograms.
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
     pub kind: &'static str,
-    /// What one of it is.
+    /// The unit of the values.
     pub unit: &'static str,
-    /// Its labels beside `region` and `node`.
+    /// The labels in addition to `region` and `node`.
     pub labels: &'static str,
-    /// What it says.
+    /// The description.
     pub help: &'static str,
 }
 
@@ -162,16 +162,16 @@ pub const TABLE: [Described; 56] = match METRICS.first_chunk::<56>() {
     None => panic!("released metrics must stay in METRICS"),
 };
 
-/// Which way a message went.
+/// The direction of a peer message, or the reason why it was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Direction {
-    /// Handed to the link.
+    /// Written to a link.
     Sent,
-    /// Taken from the link.
+    /// Read from a link.
     Received,
-    /// Thrown away: the link was down or full.
+    /// Dropped because the link was down or its queue was full.
     Dropped,
-    /// Thrown away: longer than any peer takes.
+    /// Dropped because it exceeded the size limit.
     Oversized,
 }
 
@@ -187,7 +187,7 @@ impl Direction {
     }
 }
 
-/// A label's value that is cheap to clone: requests are counted by it.
+/// A label value that is cheap to clone, for counting requests.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Word {
     Fixed(&'static str),
@@ -208,7 +208,7 @@ type Labels<const N: usize> = [(&'static str, &'static str); N];
 type PeerLabels = Vec<(&'static str, String)>;
 type Seconds = Gauge<f64, AtomicU64>;
 
-/// Who a peer is, in labels.
+/// The labels that identify a peer.
 fn peer_labels(names: &Names, peer: NodeId) -> PeerLabels {
     let region = names.node_names(peer).map(|node| node.region);
     let region = region.map_or("?", |region| names.region_name(region));
@@ -224,7 +224,7 @@ fn put<M: Metric + Clone>(registry: &mut Registry, name: &'static str, metric: &
     // The reference page is generated from the table, so every registered metric needs a row.
     debug_assert!(described.is_some(), "{name} is missing from METRICS");
     let help = described.map_or("", |row| row.help);
-    // The text format adds `_total` to counters, and the unit to the name, by itself.
+    // The encoder appends the unit to the name, and `_total` to counters.
     let bare = name.strip_suffix("_total").unwrap_or(name);
     let (bare, unit) = match (bare.strip_suffix("_seconds"), bare.strip_suffix("_bytes")) {
         (Some(bare), _) => (bare, Some(Unit::Seconds)),
@@ -237,8 +237,8 @@ fn put<M: Metric + Clone>(registry: &mut Registry, name: &'static str, metric: &
     }
 }
 
-/// From 100 us to 13 s, four steps a decade; ten between 1 ms and 1 s, where the ways between regions lie: medians are then known to
-/// about an eighth.
+/// Latency buckets from 100 us to 13 s. There are four per decade, and ten per decade from 1 ms to 1 s, the range of round trips
+/// between regions. Medians in that range are accurate to about an eighth.
 fn latency() -> Histogram {
     Histogram::new([
         0.0001, 0.000_18, 0.000_32, 0.000_56, 0.001, 0.001_26, 0.001_58, 0.002, 0.0025, 0.0032,
@@ -247,8 +247,8 @@ fn latency() -> Histogram {
     ])
 }
 
-/// Since when the disk owes something. A node with a link says a heartbeat on it every second at least, and its
-/// clock's bound is made durable before that: so while a link stands, something becomes durable all the time.
+/// Measures how long the disk has made nothing durable. A node sends a heartbeat on each link at least once a second, and first
+/// makes its clock's bound durable. While any link is up, a working disk therefore syncs continually.
 #[derive(Debug)]
 struct DiskWaitTimer {
     links: BTreeSet<NodeId>,
@@ -274,20 +274,20 @@ impl DiskWaitTimer {
     }
 }
 
-/// The counters of one direction of one link, found once: looking them up by their labels took longer than all else
-/// that is done with a small message.
+/// The counters for one direction of one link. They are cached, because looking them up by label costs more than all other work on a
+/// small message.
 pub struct Traffic {
     bytes: Counter,
     messages: Family<PeerLabels, Counter>,
-    /// Those of the kinds seen so far: few.
+    /// The counters for the few kinds of messages seen so far.
     kinds: Vec<(&'static str, Counter)>,
     all_kinds: peers::Kinds,
-    /// All but the kind.
+    /// All labels except the kind.
     labels: PeerLabels,
 }
 
 impl Traffic {
-    /// A message of a kind passed; `bytes` is its encoded length.
+    /// Counts a message of this kind. `bytes` is its encoded length.
     pub fn count(&mut self, kind: &'static str, bytes: usize) {
         self.bytes.inc_by(bytes as u64);
         if let Some((_, seen)) = self.kinds.iter().find(|(of, _)| *of == kind) {
@@ -310,7 +310,7 @@ pub struct Metrics {
     pub(crate) streams: StreamMetrics,
     names: LiveNames,
     owed: Mutex<DiskWaitTimer>,
-    /// The keyspaces' names, by number; there is a place for each that may come.
+    /// Keyspace names by number, with an entry for every possible keyspace.
     keyspaces: Vec<OnceLock<Word>>,
     topology_epoch: Gauge,
     configuration_version: Gauge,
@@ -367,7 +367,7 @@ pub struct Metrics {
     repair_bytes: Family<PeerLabels, Counter>,
 }
 
-/// An empty registry, all of whose series will name `node` and its region.
+/// Creates an empty registry that labels all series with `node` and its region.
 fn registry_of(names: &Names, node: NodeId) -> Registry {
     let region = names.node_names(node).map(|node| node.region);
     let region = region.map_or("?", |region| names.region_name(region));
@@ -380,7 +380,7 @@ fn registry_of(names: &Names, node: NodeId) -> Registry {
 }
 
 impl Metrics {
-    /// The metrics of node `node`, everything at its start.
+    /// Creates the metrics of `node` with their initial values.
     pub fn new(names: Arc<Names>, node: NodeId) -> Metrics {
         Metrics::live(LiveNames::new(names), node)
     }
@@ -558,19 +558,19 @@ impl Metrics {
         refused.inc();
     }
 
-    /// How a connection to a node with certificates began.
+    /// Counts the outcome of a handshake on a node that has certificates.
     pub fn handshake(&self, listener: &'static str, outcome: &'static str) {
         let labels = [("listener", listener), ("outcome", outcome)];
         self.handshakes.get_or_create(&labels).inc();
     }
 
-    /// One connection more, or fewer, that has shown no certificate to a node with `plain = "accept"`.
+    /// Adjusts the number of connections that presented no certificate to a node with `plain = "accept"`.
     pub fn plain_connections(&self, listener: &'static str, by: i64) {
         let labels = [("listener", listener)];
         self.plain_connections.get_or_create(&labels).inc_by(by);
     }
 
-    /// What somebody has to do about certificates, for people; empty when there is nothing.
+    /// Describes the certificate problems that need an operator's attention. Empty if there are none.
     pub fn certs_trouble(&self, now: SystemTime, asker_is_plain: bool) -> String {
         let mut wrong = Vec::new();
         let ends_at = self.certificate_expires.get();
@@ -596,7 +596,7 @@ impl Metrics {
             let labels = [("listener", listener)];
             self.plain_connections.get_or_create(&labels).get()
         };
-        // Whoever asks is no news to itself.
+        // Do not count the caller's own connection.
         let clients = plain("clients") + plain("metrics") - i64::from(asker_is_plain);
         let nodes = plain("peers");
         if clients.max(0) + nodes > 0 {
@@ -615,24 +615,24 @@ impl Metrics {
         self.certificate_ends_at(validity.ends_at());
     }
 
-    /// When this node's certificate ends, unix time in seconds.
+    /// Records when this node's certificate expires, in Unix seconds.
     pub fn certificate_ends_at(&self, unix_seconds: i64) {
         self.certificate_expires.set(unix_seconds);
     }
 
-    /// A message of a kind went to a peer or came from it; `bytes` is its encoded length. For rare ones.
+    /// Counts one peer message whose encoded length is `bytes`. This looks up the counters, so use it only for rare messages.
     pub fn message(&self, peer: NodeId, direction: Direction, kind: &'static str, bytes: usize) {
         self.traffic(peer, direction).count(kind, bytes);
     }
 
-    /// Our stream to a peer stands, or does not.
+    /// Records whether the outgoing link to a peer is up.
     pub fn link(&self, peer: NodeId, up: bool) {
         let labels = peer_labels(&self.names.get(), peer);
         self.link_up.get_or_create(&labels).set(i64::from(up));
         self.owed().link(peer, up, Instant::now());
     }
 
-    /// The node goes by these names, from which its file differs in so much.
+    /// Records the topology in use. `drift` is the number of differences between it and the node's topology file.
     pub(crate) fn goes_by(&self, names: &Names, drift: usize) {
         for (word, keyspace) in self.keyspaces.iter().zip(names.keyspaces()) {
             word.get_or_init(|| Word::Shared(keyspace.name.as_str().into()));
@@ -644,7 +644,7 @@ impl Metrics {
         self.move_stage.set(stage.unwrap_or(0));
     }
 
-    /// Records are written in this format.
+    /// Records the stored format that the node writes.
     pub fn writes_format(&self, format: u8) {
         self.format_written.set(format.into());
     }
@@ -655,28 +655,28 @@ impl Metrics {
         self.groups.get()
     }
 
-    /// What the store took on the disk when that was looked at last.
+    /// The size of the store on disk at the last measurement.
     pub(crate) fn store_bytes(&self) -> u64 {
         self.store_bytes.get().unsigned_abs()
     }
 
-    /// It takes so much now.
+    /// Records the size of the store on disk.
     pub(crate) fn set_store_bytes(&self, bytes: u64) {
         self.store_bytes.set(bytes as i64);
     }
 
-    /// How long nothing has become durable though something should have; zero while no link stands, because such a
-    /// node may have nothing to write.
+    /// How long the disk has made nothing durable although it should have. Zero while no link is up, because the node may then have
+    /// nothing to write.
     pub fn disk_silent_for(&self) -> Duration {
         self.owed().silent_for(Instant::now())
     }
 
-    /// A panic elsewhere leaves it whole: every change of it is one call.
+    /// Poisoning is harmless: each change of the timer is a single call.
     fn owed(&self) -> MutexGuard<'_, DiskWaitTimer> {
         self.owed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes over what the replica says of itself. Called before metrics are read.
+    /// Updates the metrics from the replica's status. Called before the metrics are read.
     pub fn status(&self, status: &Status) {
         self.streams.status(status);
         for standing in ["asking", "voting", "lost"] {
@@ -702,7 +702,7 @@ impl Metrics {
             let counter = self
                 .conflicts
                 .get_or_create(&[("keyspace", keyspace.clone())]);
-            // The replica counts, since its start.
+            // The replica keeps this count since its startup.
             counter.inner().store(found, Ordering::Relaxed);
         }
         for peer in &status.peers {
@@ -736,10 +736,10 @@ impl Metrics {
         }
     }
 
-    /// Everything, in the OpenMetrics text format.
+    /// Encodes all metrics in the OpenMetrics text format.
     ///
     /// # Errors
-    /// Never for a `String`; the encoder's interface has one.
+    /// Never fails in practice. The encoder's interface returns an error, but writing to a `String` cannot fail.
     pub fn encode(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
@@ -774,7 +774,7 @@ impl Observer for Metrics {
     }
 
     fn condition(&self, condition: &Condition) {
-        // A full disk made nothing durable for as long as it was full.
+        // Restart the timer, because a full disk made nothing durable.
         self.owed().since = Instant::now();
         let name = match condition {
             Condition::Serving => "serving",

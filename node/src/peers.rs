@@ -60,7 +60,7 @@ use crate::wire::envelope_to_wire;
 /// forwarded. This is the SDK's default deadline.
 const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
 
-/// The outboxes of all peers: what the driver sends into.
+/// The outboxes of all peers, into which the driver sends its messages.
 pub struct Outboxes {
     me: NodeId,
     boxes: watch::Sender<BTreeMap<NodeId, Arc<Outbox>>>,
@@ -72,7 +72,7 @@ pub struct Outboxes {
 }
 
 impl Outboxes {
-    /// One for each node of the topology but `me`, all closed.
+    /// Creates a closed outbox for each node of the topology except `me`.
     pub fn new(names: &Names, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
         Outboxes::live(&LiveNames::new(Arc::new(names.clone())), me, metrics)
     }
@@ -105,7 +105,7 @@ impl Outboxes {
     }
 }
 
-/// When a message of each kind was last logged as too long: the core may well make it again and again.
+/// When each kind of message was last logged as oversized. The core may produce such a message repeatedly.
 #[derive(Default)]
 struct Oversized(Mutex<BTreeMap<&'static str, Instant>>);
 
@@ -124,7 +124,7 @@ impl Oversized {
     }
 
     fn is_news(&self, kind: &'static str, now: Instant) -> bool {
-        // A panic elsewhere leaves a whole map.
+        // Poisoning is harmless: each change is one insertion.
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let last = logged.get(kind);
         let news =
@@ -144,7 +144,7 @@ impl Outbound for Outboxes {
         };
         let kind = envelope.message.name();
         let dropped = |bytes| self.metrics.message(to, Direction::Dropped, kind, bytes);
-        // Nothing is encoded for a peer that is away.
+        // Skip encoding if the link is down.
         if !outbox.is_open() {
             return dropped(0);
         }
@@ -185,7 +185,7 @@ impl Outbound for Outboxes {
     }
 }
 
-/// Has a link for every outbox.
+/// Maintains a link for every outbox.
 struct Dialler {
     settings: Settings,
     certs: Option<Arc<Certs>>,
@@ -210,7 +210,7 @@ impl Dialler {
         Peers { links, outboxes }
     }
 
-    /// Begins and ends links as nodes come and go, until the future is dropped.
+    /// Starts and stops links as nodes join and leave, until the future is dropped.
     async fn keep(self) {
         let (mut newest, mut links) = (
             self.names.subscribe(),
@@ -273,7 +273,7 @@ impl Dialler {
     }
 }
 
-/// The running links. Dropped, they end at once.
+/// The running links. Dropping this value ends them immediately.
 pub struct Peers {
     links: JoinSet<()>,
     outboxes: Arc<Outboxes>,
@@ -299,7 +299,7 @@ impl Peers {
         }
     }
 
-    /// Breaks all links and returns when none is left.
+    /// Closes all links, and waits until they have ended.
     pub async fn stop(mut self) {
         for outbox in self.outboxes.boxes.borrow().values() {
             outbox.close();

@@ -9,15 +9,15 @@ use crate::settings::{FILTER_ADVICE, LogFormat, parse_filter};
 /// Why logging could not be set up. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter can not be understood.
+    /// The filter is invalid.
     #[error("log_level `{filter}` is not a valid log filter ({why}); {FILTER_ADVICE}")]
     Filter {
-        /// What was given.
+        /// The filter as given.
         filter: String,
-        /// What is wrong with it.
+        /// The reason why the filter is invalid.
         why: String,
     },
-    /// Something in this process logs already.
+    /// Logging is already initialized in this process.
     #[error("logging is already initialized in this process")]
     Twice,
 }

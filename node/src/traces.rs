@@ -26,33 +26,33 @@ use crate::settings::Names;
 /// The header that carries a trace context.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Where spans go, if anywhere.
+/// The exporter of spans, if tracing is enabled.
 #[derive(Debug, Default)]
 pub struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
 
-/// What a span tells of a request.
+/// The properties of a request that its span records.
 #[derive(Clone, Copy, Debug)]
 pub struct Traced<'a> {
-    /// As the topology names it; empty where it names none.
+    /// The keyspace's name, or empty if the topology has no such keyspace.
     pub keyspace: &'a str,
-    /// What was to be done.
+    /// The name of the command.
     pub command: &'static str,
-    /// The level it was counted under.
+    /// The consistency level, as labeled in the metrics.
     pub level: &'static str,
-    /// `ok`, or the refusal's reason.
+    /// `ok`, or the error reason.
     pub outcome: &'static str,
-    /// From its arrival to its answer.
+    /// The time from arrival to reply.
     pub took: Duration,
-    /// What the answer says that it is worth.
+    /// The header of the reply, which includes the receipt.
     pub header: Option<&'a v1::ReplyHeader>,
 }
 
 impl Traces {
-    /// Spans of this node for the collector at `endpoint`, `http://host:port`. Must be called on the runtime that sends them; nobody has
-    /// to answer there yet.
+    /// Creates an exporter for the collector at `endpoint`, given as `http://host:port`. Call it on the runtime that will send the
+    /// spans. The collector does not have to be reachable yet.
     ///
     /// # Errors
-    /// When the endpoint is none.
+    /// If the endpoint is invalid.
     pub fn to(endpoint: &str, names: &Names, node: NodeId) -> Result<Traces, ExporterBuildError> {
         let exporter = SpanExporter::builder()
             .with_tonic()
@@ -80,7 +80,7 @@ impl Traces {
         Ok(Traces(Some((provider, tracer))))
     }
 
-    /// The trace that a request belongs to; `None` when it belongs to none, or nobody wants to know.
+    /// The trace that a request belongs to. `None` if there is no valid, sampled trace context, or if tracing is disabled.
     pub(crate) fn context(&self, traceparent: Option<&str>) -> Option<Context> {
         let traceparent = traceparent.filter(|it| self.0.is_some() && !it.is_empty())?;
         let carrier = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
@@ -89,7 +89,7 @@ impl Traces {
         sampled.then_some(context)
     }
 
-    /// Tells of an answered request.
+    /// Records the span of a completed request.
     pub(crate) fn tell(&self, context: &Context, request: Traced<'_>) {
         let Some((_, tracer)) = &self.0 else {
             return;
@@ -108,7 +108,7 @@ impl Traces {
         span.end_with_timestamp(end);
     }
 
-    /// Sends what is left, for a bounded time. Blocks.
+    /// Exports the remaining spans. Blocks for a bounded time.
     pub(crate) fn finish(&self) {
         if let Some((provider, _)) = &self.0
             && let Err(error) = provider.shutdown_with_timeout(TRACES_WITHIN)
@@ -119,7 +119,7 @@ impl Traces {
 }
 
 impl Traced<'_> {
-    /// Named by the semantic conventions for databases where they have a name.
+    /// The span's attributes. Their names follow the semantic conventions for databases where those apply.
     fn attributes(&self) -> Vec<KeyValue> {
         let mut all = vec![
             KeyValue::new("db.system.name", "hansa"),

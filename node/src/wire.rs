@@ -55,15 +55,15 @@ use crate::failure::Failure;
 use crate::limits::ETAG_BYTES_MAX;
 use crate::settings::Names;
 
-/// A peer's message that can not be understood. Nothing was taken over.
+/// A peer's message is invalid. No part of it was applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid peer message: missing or malformed {what}")]
 pub struct WireError {
-    /// What is wrong with it.
+    /// The field that is missing or malformed.
     pub what: &'static str,
 }
 
-/// What a request's options mean here.
+/// The validated options of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Options {
     /// The level to serve at.
@@ -72,30 +72,30 @@ pub(crate) struct Options {
     request_id: Option<RequestId>,
     retry_of: Option<(NodeId, Level)>,
     ack_regions: u8,
-    /// Reads at level eventual: how stale the answer may be.
+    /// The staleness bound of an eventual read.
     pub(crate) max_staleness: Option<Duration>,
-    /// Reads: ranked wishes that take the place of the level; empty where there is one level.
+    /// The ranked consistency preferences of a read, which replace the level. Empty if the request has a single level.
     pub(crate) wishes: Vec<Wish>,
-    /// How long a new value lives; not an option on the wire, but part of the writes that have it.
+    /// The time to live of a new value. On the wire, it is a field of the write and not an option.
     pub(crate) ttl: Option<Duration>,
-    /// When the node took the request, on its monotonic clock.
+    /// When the node received the request, on its monotonic clock.
     began: Duration,
-    /// On the same clock.
+    /// The deadline, on the same clock.
     pub(crate) deadline: Duration,
 }
 
-/// Where a request wants to go.
+/// The keyspace that a request addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     /// The keyspace's number.
     pub(crate) id: KeyspaceId,
     /// Its policy.
     pub(crate) policy: Policy,
-    /// The level of requests that name none.
+    /// The level for requests that do not specify a level.
     pub(crate) default_level: Level,
 }
 
-/// What a request has to know of a keyspace's policy. A copy: the topology may change while the request is served.
+/// The parts of a keyspace's policy that a request needs. They are copied, because the topology may change during the request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
     pub(crate) value_type: ValueType,
@@ -123,7 +123,7 @@ pub(crate) fn target(names: &Names, keyspace: &str) -> Result<Target, Failure> {
 }
 
 impl Target {
-    /// The row that a key names, with an element exactly for sets, and with a field exactly in maps.
+    /// Returns the row for a key. An element is valid only for sets, and a field only for maps.
     pub(crate) fn row(
         &self,
         key: &[u8],
@@ -162,7 +162,7 @@ impl Target {
                 refuse("element", usage.unwrap_or(of_keyspace))
             }
             element => match field {
-                // Its registers are all in one row.
+                // A bundle stores all its registers in one row.
                 None if self.is_bundle() => {
                     self.any_row(key, sort, None)?;
                     self.any_row(key, b"", None)
@@ -176,7 +176,7 @@ impl Target {
         }
     }
 
-    /// What a client had read that gives back the etag of that read.
+    /// Decodes the context that a client passes back, which is the etag of an earlier read.
     pub(crate) fn seen(&self, context: &Bytes) -> Result<Seen, Failure> {
         if self.policy.value_type != ValueType::Multi {
             let message = "a context applies only to keyspaces of type multi, which keep \
@@ -192,7 +192,7 @@ impl Target {
         })
     }
 
-    /// What an add does here: it puts an element into a set, or counts an item.
+    /// Builds the command for an add, which adds an element to a set or an item to a distinct count.
     pub(crate) fn add(
         &self,
         key: &[u8],
@@ -208,7 +208,7 @@ impl Target {
         Ok(Command::AddElement(row))
     }
 
-    /// A row's name, whatever the keyspace's type.
+    /// Builds a row key without checking the keyspace's type.
     pub(crate) fn any_row(
         &self,
         key: &[u8],
@@ -298,12 +298,12 @@ pub(crate) fn value(field: &'static str, bytes: Bytes) -> Result<Bytes, Failure>
     Ok(detach(&bytes))
 }
 
-/// A time to live; 0 names none.
+/// Converts a time to live. 0 means none.
 pub(crate) fn ttl_from_ms(ms: u64) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
 }
 
-/// Checks the time to live that a write names. Whether its keyspace has such a thing is the core's to say.
+/// Checks the range of a write's time to live. The core checks whether the keyspace supports a time to live.
 pub(crate) fn ttl(ms: u64) -> Result<Option<Duration>, Failure> {
     if ms > 0 && !(TTL_MS_MIN..=TTL_MS_MAX).contains(&ms) {
         let message = format!(
@@ -315,12 +315,12 @@ pub(crate) fn ttl(ms: u64) -> Result<Option<Duration>, Failure> {
     Ok(ttl_from_ms(ms))
 }
 
-/// The unix time of a clock value, milliseconds, rounded up; 0 stays 0.
+/// Converts a clock value to Unix milliseconds, rounded up. 0 stays 0.
 pub(crate) fn unix_ms(hlc: Hlc) -> u64 {
     hlc.0.div_ceil(Hlc::from_ms(1).0)
 }
 
-/// Checks an etag that a client gives back.
+/// Checks an etag that a client passes back.
 pub(crate) fn etag(bytes: Bytes) -> Result<Bytes, Failure> {
     if bytes.len() > ETAG_BYTES_MAX {
         let is = bytes.len();
@@ -333,7 +333,7 @@ pub(crate) fn etag(bytes: Bytes) -> Result<Bytes, Failure> {
     Ok(bytes)
 }
 
-/// How long a request may take: the smaller of the field and what the transport says.
+/// The time limit of a request: the smaller of `deadline_ms` and the transport's timeout.
 pub(crate) fn budget(deadline_ms: u32, transport: Option<Duration>) -> Result<Duration, Failure> {
     let ms = u64::from(deadline_ms);
     if ms > DEADLINE_MAX_MS {
@@ -348,16 +348,15 @@ pub(crate) fn budget(deadline_ms: u32, transport: Option<Duration>) -> Result<Du
     Ok(transport.map_or(field, |time| in_time(time).min(field)))
 }
 
-/// When to answer a caller who gives a transport's deadline: it stops listening when that is over, so a little
-/// earlier.
+/// Shortens a transport's timeout slightly, so that the reply arrives before the caller stops listening.
 pub(crate) fn in_time(transport: Duration) -> Duration {
     transport.saturating_sub((transport / 10).min(EARLIER))
 }
 
-/// How much earlier than its caller the node gives up, at most.
+/// The most by which the node shortens a caller's timeout.
 const EARLIER: Duration = Duration::from_millis(10);
 
-/// Takes the options of a request apart.
+/// Parses and validates the options of a request.
 pub(crate) fn options(
     names: &Names,
     now: Now,
@@ -416,16 +415,16 @@ impl Options {
         }
     }
 
-    /// Whether the answer may be worth less than the best that was asked for.
+    /// Whether the request accepts a stale answer or a fallback to a weaker level.
     pub(crate) fn is_lowered(&self) -> bool {
         self.max_staleness.is_some() || !self.wishes.is_empty()
     }
 
-    /// The same options for the wish of this rank.
+    /// Returns the options for the consistency preference with this rank.
     pub(crate) fn wished(&self, rank: usize) -> Options {
         let wish = &self.wishes[rank];
         let deadline = match rank + 1 < self.wishes.len() {
-            // The next one needs some time, too.
+            // Leave some time for the next preference.
             true => self.began + in_time(self.deadline.saturating_sub(self.began)),
             false => self.deadline,
         };
@@ -439,7 +438,7 @@ impl Options {
         }
     }
 
-    /// The same options for a later part of the same request, which has seen more.
+    /// Returns the options for a later part of the same request, which must also see `context`.
     pub(crate) fn having_seen(&self, context: &Context) -> Options {
         let mut options = self.clone();
         options.context.join(context);
@@ -447,7 +446,7 @@ impl Options {
     }
 }
 
-/// A token's context; it may name no region the topology does not know.
+/// Decodes a session token. Rejects a token that names a region that is not in the topology.
 fn context(names: &Names, now: Now, token: &Bytes) -> Result<Context, Failure> {
     let context = SessionToken::decode(names.cluster(), now, token)
         .map_err(|error| Failure::token(&error))?;
@@ -458,7 +457,7 @@ fn context(names: &Names, now: Now, token: &Bytes) -> Result<Context, Failure> {
     Ok(context)
 }
 
-/// A request id, and what it retries.
+/// Decodes a request ID. For a retry, also returns the node and the level of the first attempt.
 fn request_id(
     names: &Names,
     id: &v1::RequestId,
@@ -474,7 +473,7 @@ fn request_id(
                 Failure::invalid("options.request_id.first_node", message)
             })?;
             let field = "options.request_id.first_level";
-            // As `options.level`: none named is the default, then and now.
+            // As with `options.level`, an unspecified level means the default.
             let level = level_from_wire(id.first_level, field)?;
             Some((node, level.unwrap_or(default_level)))
         }
@@ -487,7 +486,7 @@ fn request_id(
     Ok((known, retry_of))
 }
 
-/// A level; `None` when none was named.
+/// Decodes a level. Returns `None` if it is unspecified.
 fn level_from_wire(level: i32, field: &'static str) -> Result<Option<Level>, Failure> {
     match v1::Level::try_from(level) {
         Ok(v1::Level::Unspecified) => Ok(None),
@@ -511,7 +510,7 @@ fn level_from_wire(level: i32, field: &'static str) -> Result<Option<Level>, Fai
     }
 }
 
-/// The level that a reply reached, as clients name it: an eventual read with a bound of staleness is a bounded one.
+/// The level to report to the client. An eventual read with a staleness bound is reported as bounded.
 pub(crate) fn reached(level: Level, max_staleness: Option<Duration>) -> v1::Level {
     match level {
         Level::Eventual if max_staleness.is_some() => v1::Level::Bounded,
@@ -521,7 +520,7 @@ pub(crate) fn reached(level: Level, max_staleness: Option<Duration>) -> v1::Leve
     }
 }
 
-/// What every reply carries, out of what the core's reply carries beside its answer.
+/// Builds the header that every reply carries, from the metadata of the core's reply.
 pub(crate) fn header(
     names: &Names,
     node: NodeId,
@@ -581,7 +580,8 @@ fn region_names(names: &Names, regions: &[hansa_consistency::key::RegionId]) -> 
     regions.iter().map(name).collect()
 }
 
-/// What a row holds, in each of the messages that say so; `None` for nothing, and for an element, which is its name.
+/// Converts a row's value to the `Content` type of a reply message. Gives `None` for a missing row, and for a set element, which
+/// has no value besides its key.
 macro_rules! content {
     ($message:ident, $found:expr) => {{
         use hansa_consistency::request::Found;

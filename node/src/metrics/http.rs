@@ -17,11 +17,11 @@ use hansa_consistency::request::Level;
 use super::Metrics;
 use crate::settings::level_from;
 
-/// What the server asks before it answers.
+/// The node's state, as the HTTP endpoints query it.
 pub trait Health: Send + Sync + 'static {
-    /// Brings gauges up to date: called before metrics are read.
+    /// Updates the gauges. Called before the metrics are read.
     fn refresh(&self, metrics: &Metrics);
-    /// Whether the node serves anything; the text says why, or why not.
+    /// Whether the node serves any requests. Both results carry an explanation.
     fn check(&self) -> Result<String, String>;
     /// Whether the node can serve this consistency level now. By default, a node that passes [`Health::check`] serves all levels.
     fn serves(&self, level: Level) -> bool {
@@ -32,10 +32,11 @@ pub trait Health: Send + Sync + 'static {
 
 type Shared = (Arc<Metrics>, Arc<dyn Health>);
 
-/// Serves these two and `more` until `shutdown` is done, to everybody: for a program that has a listener of its own.
+/// Serves `/metrics`, `/healthz` and the routes in `more` without authentication, until `shutdown` completes. This is for
+/// programs that have their own listener.
 ///
 /// # Errors
-/// The listener's.
+/// Any I/O error of the listener.
 pub async fn serve<L: Listener<Addr = SocketAddr>>(
     listener: L,
     metrics: Arc<Metrics>,
@@ -48,7 +49,7 @@ pub async fn serve<L: Listener<Addr = SocketAddr>>(
         .await
 }
 
-/// The two pages.
+/// The routes for `/metrics` and `/healthz`.
 pub(crate) fn pages(metrics: Arc<Metrics>, health: Arc<dyn Health>) -> Router {
     Router::new()
         .route("/metrics", get(metrics_page))
@@ -71,7 +72,7 @@ async fn metrics_page(State((metrics, health)): State<Shared>) -> impl IntoRespo
     }
 }
 
-/// `?level=strong` asks for that level: load balancers want more than what restarts nodes does.
+/// With `?level=strong`, also checks that level. Load balancers need a stricter check than liveness probes, which restart nodes.
 async fn health_page(
     State((_, health)): State<Shared>,
     RawQuery(query): RawQuery,

@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 
 use super::{PeerLabels, put};
 
-/// [`METRICS`](super::METRICS) says what each one is.
+/// [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
 pub(crate) struct SecurityMetrics {
     pub(crate) access_version: Gauge,
@@ -18,7 +18,7 @@ pub(crate) struct SecurityMetrics {
     refused: Family<PeerLabels, Counter>,
 }
 
-/// What passed between this node and a region, of a restricted keyspace.
+/// Counters for the data of a restricted keyspace that passes between this node and a region.
 pub(crate) struct Crossing {
     pub(crate) sent_bytes: Counter,
     pub(crate) refused: Counter,
@@ -34,7 +34,7 @@ impl SecurityMetrics {
         put(registry, "hansa_residency_refused_total", &self.refused);
     }
 
-    /// The same counters for all who ask.
+    /// Returns the counters for a keyspace and a region. All callers share them.
     pub(crate) fn crossing(&self, keyspace: &str, region: &str) -> Crossing {
         let labels = vec![
             ("keyspace", keyspace.to_owned()),

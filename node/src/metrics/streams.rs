@@ -11,10 +11,10 @@ use prometheus_client::registry::Registry;
 
 use super::{PeerLabels, put};
 
-/// The commands that wait until something happens: their time says nothing of the node.
+/// The commands that wait for changes. Their latency does not reflect the node's performance.
 pub(crate) const WAITS: [&str; 2] = ["changes", "pull"];
 
-/// [`METRICS`](super::METRICS) says what each one is.
+/// [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
 pub(crate) struct StreamMetrics {
     waiting: Gauge,
@@ -27,7 +27,7 @@ pub(crate) struct StreamMetrics {
     dead: Family<PeerLabels, Counter>,
 }
 
-/// A call for changes, for as long as it is open.
+/// Counts a change stream request as open until the guard is dropped.
 pub(crate) struct OpenStreamGuard<'a>(&'a Gauge);
 
 impl Drop for OpenStreamGuard<'_> {

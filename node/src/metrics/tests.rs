@@ -20,7 +20,7 @@ fn metrics() -> Metrics {
     Metrics::new(Arc::new(Names::new(&topology).unwrap()), NodeId(0))
 }
 
-/// Something of everything: a family without members is not shown.
+/// Records a value in every metric, because a family without series is not exported.
 fn fill(metrics: &Metrics) {
     metrics.security.crossing("profiles", "us-east");
     let spent = Duration::from_millis(90);

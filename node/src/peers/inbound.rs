@@ -35,43 +35,43 @@ use crate::service::Edge;
 use crate::settings::{Names, Protections};
 use crate::wire::envelope_from_wire;
 
-/// Why a peer is none of ours. Said to both sides.
+/// Why a peer's handshake was rejected. The error is reported on both nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HelloError {
-    /// It speaks a newer protocol.
+    /// The peer uses a newer protocol.
     #[error(
         "the peer uses protocol version {theirs}, but this node supports only versions up to \
          {ours}; upgrade this node first"
     )]
     NewerFormat {
-        /// Its version.
+        /// The peer's version.
         theirs: u32,
-        /// This build's.
+        /// The newest version that this build supports.
         ours: u32,
     },
-    /// It belongs to another cluster.
+    /// The peer belongs to another cluster.
     #[error(
         "the peer belongs to cluster `{theirs}`, but this node belongs to cluster `{ours}`; \
          check the peer addresses"
     )]
     OtherCluster {
-        /// Its cluster.
+        /// The peer's cluster.
         theirs: String,
-        /// Ours.
+        /// This node's cluster.
         ours: String,
     },
-    /// It runs with another topology.
+    /// The peer has a different topology.
     #[error(
         "the peer's topology (epoch {theirs}) differs from this node's topology (epoch {ours}); \
          give all nodes the same file"
     )]
     OtherTopology {
-        /// Its epoch.
+        /// The peer's topology epoch.
         theirs: u64,
-        /// Ours.
+        /// This node's topology epoch.
         ours: u64,
     },
-    /// One of the two goes by a configuration, with which the other one's file does not begin.
+    /// One of the nodes uses the cluster's configuration, and the layout of the other node's topology is not a prefix of it.
     #[error(
         "one of the two nodes uses the cluster's configuration, but the other node's topology \
          file lists different keyspaces or nodes, or lists them in a different order; a node \
@@ -79,26 +79,26 @@ pub enum HelloError {
          data needs an empty data directory"
     )]
     OtherLayout,
-    /// The topology does not know it, or has it elsewhere.
+    /// The topology does not contain the peer, or has it in another region.
     #[error("the topology has no node `{node}` in region `{region}`")]
     UnknownNode {
-        /// The name it gave.
+        /// The name that the peer sent.
         node: String,
-        /// The region it gave.
+        /// The region that the peer sent.
         region: String,
     },
-    /// It is not the node that its certificate names.
+    /// The peer's certificate does not prove the name that the peer claims.
     #[error(
         "the peer claims to be `{0}`, but its certificate does not prove that name; give the \
          peer its own certificate and key"
     )]
     Unproved(String),
-    /// Its certificate is under `denied`.
+    /// The access rules list the peer's certificate under `denied`.
     #[error(
         "the access rules deny the certificate of `{0}`; issue a new certificate for that node"
     )]
     Denied(String),
-    /// It claims to be this node.
+    /// The peer claims to be this node.
     #[error(
         "the peer claims to be `{0}`, which is this node; either two nodes have the same name, \
          or a peer address points back to this node"
@@ -106,10 +106,10 @@ pub enum HelloError {
     Ourselves(String),
 }
 
-/// Which node says this hello to node `me`.
+/// Validates a handshake that node `me` received, and returns the sender's number.
 ///
 /// # Errors
-/// [`HelloError`] when it is none of ours.
+/// [`HelloError`] if the sender is not a compatible member of this cluster.
 pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeId, HelloError> {
     let newest = format::newest().into();
     if hello.format_version > newest || hello.format_version == 0 {
@@ -137,12 +137,13 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
     }
 }
 
-/// Two files have to be equal. A configuration stands in for a file, and for an older version, whose keyspaces its own begin with.
+/// Two topology files must be equal. A configuration also matches a file or an older configuration whose layout is a prefix of its
+/// own.
 fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), HelloError> {
     let (ours, theirs) = (names.layout(), &hello.layout[..]);
     let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
     let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
-    // A file gives a node that has left and come back its first number.
+    // A topology file gives a node that has left and rejoined its original number.
     let is_renumbered = names.version() == 0
         && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
     if (are_ahead || are_behind) && !is_renumbered && !is_superseded(names, me, hello) {
@@ -187,7 +188,7 @@ fn is_back(name: &str, configuration: &Arc<Configuration>) -> bool {
     names.is_ok_and(|names| names.node(name).is_some_and(|it| names.takes_part(it)))
 }
 
-/// Whether the other end of a connection may be the node that its hello names.
+/// Whether the identity of a connection allows it to act as the node that its handshake names.
 fn may_speak_as(who: &Who, peer: NodeId) -> bool {
     match who {
         Who::Anybody => true,
@@ -198,9 +199,9 @@ fn may_speak_as(who: &Who, peer: NodeId) -> bool {
     }
 }
 
-/// Which refusals are logged: a refused peer dials again every few seconds, for as long as its file differs.
+/// Limits the logging of rejected handshakes. A rejected peer reconnects every few seconds for as long as its file differs.
 ///
-/// One place for each node of the topology, and one for all others: names are what strangers chose.
+/// Each node of the topology has one entry. All other names share an entry, because anyone who connects can choose a name.
 #[derive(Debug, Default)]
 struct RejectionLog {
     places: Mutex<BTreeMap<Option<NodeId>, RejectionCount>>,
@@ -209,12 +210,12 @@ struct RejectionLog {
 #[derive(Debug)]
 struct RejectionCount {
     logged: Instant,
-    /// Since then.
+    /// The rejections since `logged`.
     unlogged: u64,
 }
 
 impl RejectionLog {
-    /// Counts a refusal at `now`. `Some` when it is to be logged: how many went before it unlogged.
+    /// Counts a rejection at `now`. If it should be logged, returns the number of rejections since the last log line.
     fn refused(&self, peer: Option<NodeId>, now: Instant) -> Option<u64> {
         let mut places = self.lock();
         let Some(place) = places.get_mut(&peer) else {
@@ -230,12 +231,12 @@ impl RejectionLog {
         Some(std::mem::take(&mut place.unlogged))
     }
 
-    /// A link stands: the next refusal of this peer is news.
+    /// Resets the entry of a peer that has connected, so that its next rejection is logged.
     fn accepted(&self, peer: NodeId) {
         self.lock().remove(&Some(peer));
     }
 
-    /// A panic elsewhere leaves whole counts.
+    /// Poisoning is harmless: the counts are valid at every moment.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, RejectionCount>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -266,7 +267,7 @@ impl PeerService {
         }
     }
 
-    /// Refuses a peer that is none of ours, and logs that now and then.
+    /// Builds the error for a rejected handshake, and logs it at a limited rate.
     fn refuse(&self, hello: &PeerHello, error: &HelloError) -> Status {
         let peer = self.edge.names().node(&hello.node);
         if let Some(unlogged) = self.refusals.refused(peer, Instant::now()) {
@@ -303,13 +304,13 @@ impl Inbound {
         })
     }
 
-    /// Hands messages to the driver until the link ends; why it ended, if the peer shall know.
+    /// Passes messages to the driver until the link ends. Returns the error to send to the peer, if any.
     async fn drain(mut self) -> Option<Status> {
         let names = self.edge.names();
         loop {
             let frame = match self.frames.message().await {
                 Ok(Some(frame)) => frame,
-                // The peer closed it, or is gone.
+                // The peer closed the link, or is gone.
                 Ok(None) | Err(_) => return None,
             };
             if self.edge.names().holder(self.peer) > names.holder(self.peer) {
@@ -341,7 +342,7 @@ impl Inbound {
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
-                // It dials again, and the hello tells it that one of the two has left.
+                // The peer reconnects, and learns from the handshake that one of the two nodes has left.
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
                     if known.access_version > 0 {
@@ -349,7 +350,7 @@ impl Inbound {
                     }
                     self.edge.heard().said(self.peer, known);
                 }
-                // A frame of a later version.
+                // Ignore other frames, which may come from a newer version.
                 Some(Body::Hello(_) | Body::Closing(_) | Body::EnvelopeWithRequestIds(_))
                 | None => {}
             }
@@ -402,7 +403,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::PeerChangesReply>, Status> {
         let (shown, share, edge) = (credentials_of(&request), request.into_inner(), &self.edge);
         let peer = self.admit(shown, &share.cluster_id, &share.node);
-        // What stays in the region passes no border.
+        // Only nodes of the same region may ask, so the data never crosses a region boundary.
         if peer.is_none_or(|it| edge.names().region_of(it) != edge.region()) {
             return Err(refused_peer(
                 "only nodes in the same region and cluster may request changes on the peer port",

@@ -37,11 +37,11 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(1);
 pub(super) struct Link {
     pub(super) me: NodeId,
     pub(super) peer: NodeId,
-    /// host:port, by this node's own files.
+    /// The peer's `host:port` according to this node's own settings.
     pub(super) address: String,
-    /// Whether `dial` names it, so that no other one is tried.
+    /// Whether the `dial` setting gives the address. No other address is then tried.
     pub(super) is_dialled: bool,
-    /// Where the cluster has certificates.
+    /// Set if the cluster uses TLS.
     pub(super) certs: Option<Arc<Certs>>,
     pub(super) greeting: Arc<Greeting>,
     pub(super) outbox: Arc<Outbox>,
@@ -52,7 +52,7 @@ pub(super) struct Link {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// An error of the transport says what it is only by what caused it.
+/// Formats an error with its chain of causes, because a transport error alone is not informative.
 fn causes(error: &dyn Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {}", causes(cause)),
@@ -71,7 +71,7 @@ fn endpoint(address: &str) -> Result<Endpoint, LinkError> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
 
-/// Why a link does not stand.
+/// Why a link is down.
 #[derive(Debug, thiserror::Error)]
 enum LinkError {
     #[error("cannot connect to the peer: {}", causes(.0))]
@@ -94,7 +94,7 @@ enum LinkError {
     Secured,
 }
 
-/// Says on our side that the link is down, whatever ended it.
+/// Reports the link as down when dropped, however the link ended.
 struct LinkUpGuard<'a>(&'a Link);
 
 impl<'a> LinkUpGuard<'a> {
@@ -128,7 +128,7 @@ impl Link {
                 tokio::time::sleep(RECONNECT_PAUSE_MIN).await;
                 continue;
             }
-            // The configuration and the file may differ, and either be right: they take turns until a link stands.
+            // The configuration and the file may have different addresses. Either can be right, so alternate until a link is up.
             let configured = self.configured_address();
             let address = configured
                 .as_ref()
@@ -136,10 +136,10 @@ impl Link {
                 .unwrap_or(&self.address);
             let (mut stood, began) = (false, Instant::now());
             let broken = self.keep(address, &mut stood).await;
-            // A node that was removed greets who has its name in the topology again, and hangs up: that is a refusal, too.
+            // A removed node completes the handshake with a new node that has its name, and then disconnects. Treat that as a rejection.
             stood &= !matches!(broken, LinkError::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
             let why = broken.to_string();
-            // A peer that is away for hours says so once.
+            // Log each reason only once, because a peer can be down for hours.
             let said = &mut said[usize::from(by_file)];
             if stood || why != *said {
                 tracing::warn!(peer, address, why, "peer link is down");
@@ -170,14 +170,14 @@ impl Link {
         self.names.get().node_name(self.peer).to_owned()
     }
 
-    /// Where the configuration has the peer, if that is another address to try.
+    /// The peer's address in the configuration, if it is a different address that may be tried.
     fn configured_address(&self) -> Option<String> {
         let names = self.names.get();
         let address = &names.node_names(self.peer)?.peer_address;
         (!self.is_dialled && *address != self.address).then(|| address.clone())
     }
 
-    /// One life of the link. `stood` tells whether it ever stood.
+    /// Connects once, and runs the link until it breaks. Sets `stood` if the link was established.
     async fn keep(&self, address: &str, stood: &mut bool) -> LinkError {
         let mut incoming = match self.connect(address).await {
             Ok(incoming) => incoming,
@@ -195,7 +195,7 @@ impl Link {
                 Ok(Some(PeerFrame {
                     body: Some(peer_frame::Body::Closing(_)),
                 })) => self.finish().await,
-                // A frame of a later version.
+                // Ignore other frames, which may come from a newer version.
                 Ok(Some(_)) => {}
                 Ok(None) => break LinkError::Ended,
                 Err(status) => break status.into(),
@@ -214,7 +214,7 @@ impl Link {
         self.outbox.finish();
     }
 
-    /// Dials and greets.
+    /// Connects and performs the handshake.
     async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, LinkError> {
         let endpoint = endpoint(address)?;
         let Some(certs) = &self.certs else {
@@ -225,8 +225,8 @@ impl Link {
         if secured.is_ok() || !certs.plain_links() {
             return self.greet(secured?).await;
         }
-        // While a cluster moves to TLS a peer may not have its certificates yet. But it may also have been starting, and a link in plain
-        // text would stay one. Now that it answers, that can be told.
+        // While a cluster migrates to TLS, a peer may not have its certificates yet. TLS may also have failed because the peer was still
+        // starting, and a plaintext link would never be upgraded. So try TLS again once the peer has answered.
         let incoming = self.greet(endpoint.connect().await?).await?;
         match endpoint.connect_with_connector(dialler).await {
             Ok(_) => Err(LinkError::Secured),
@@ -259,7 +259,8 @@ impl Link {
     fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
         let names = self.names.get();
         let checked = check_hello(&names, self.me, theirs);
-        // Another node may have this one's name by now. One without data is that other one, and begins anew; one with data has left.
+        // Another node may now have this node's name. If this node has no data, it is that new node and restarts with the configuration.
+        // If it has data, it has left the cluster.
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
             && !self.edge.as_ref().is_some_and(|edge| edge.is_unused())
@@ -272,14 +273,14 @@ impl Link {
             return Err(LinkError::SomebodyElse(theirs.node.clone()));
         }
         if let Some(configuration) = has_left(self.me, theirs).or_else(|| has_left(node, theirs)) {
-            // Who knows that does not dial the other one any more.
+            // With this configuration, the node stops dialing the peer.
             self.driver.configured(configuration);
         }
         self.greeting.heard(node, theirs);
         Ok(())
     }
 
-    /// Our frames: the hello, then whatever the outbox holds.
+    /// The outgoing frames: the handshake, and then the messages from the outbox.
     fn outgoing(&self, number: u64) -> impl stream::Stream<Item = PeerFrame> + Send + use<> {
         let hello = PeerFrame {
             body: Some(peer_frame::Body::Hello(self.greeting.hello())),

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::request_ids::QueuedRequestIds;
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX};
 
-/// A frame on its way, with what is counted of it.
+/// A queued frame, with the data for its metrics.
 #[derive(Debug)]
 pub(super) struct Parcel {
     pub(super) frame: PeerFrame,
@@ -50,7 +50,7 @@ pub(super) struct Outbox {
 struct Inner {
     parcels: VecDeque<Parcel>,
     bytes: usize,
-    /// Which stream takes from it; 0 = none.
+    /// The number of the stream that drains the queue, or 0 if the queue is closed.
     stream: u64,
     streams: u64,
     /// Whether the stream ends after the queued parcels.
@@ -58,12 +58,12 @@ struct Inner {
 }
 
 impl Outbox {
-    /// A panic elsewhere leaves the queue whole: every change of it is one call.
+    /// Poisoning is harmless: each change of the queue is a single call.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets parcels in for a new stream, whose number it returns. An older stream gets nothing any more.
+    /// Opens an empty queue for a new stream, and returns the stream's number. Older streams receive no more parcels.
     pub(super) fn open(&self) -> u64 {
         let mut inner = self.lock();
         inner.parcels.clear();
@@ -75,7 +75,7 @@ impl Outbox {
         inner.stream
     }
 
-    /// Throws away what waits, and whatever comes until it is opened again.
+    /// Discards the queued parcels, and drops new parcels until the queue is reopened.
     pub(super) fn close(&self) {
         let mut inner = self.lock();
         inner.parcels.clear();
@@ -109,7 +109,7 @@ impl Outbox {
         self.lock().stream != 0
     }
 
-    /// Takes a parcel; `false` when it was dropped instead.
+    /// Queues a parcel. Returns `false` if the parcel was dropped.
     pub(super) fn push(&self, parcel: Parcel) -> bool {
         let mut inner = self.lock();
         let full = inner.parcels.len() >= OUTBOX_MESSAGES_MAX

@@ -14,7 +14,7 @@ use crate::driver::DriverHandle;
 use crate::limits::TRIPS_INTERVAL;
 use crate::service::Edge;
 
-/// Tells all peers, again and again, until the future is dropped.
+/// Sends a report to all peers periodically, until the future is dropped.
 pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Arc<Edge>) {
     loop {
         sleep(TRIPS_INTERVAL).await;
@@ -27,7 +27,7 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Ar
             if !names.takes_part(*peer) || !names.takes_part(outboxes.me) {
                 continue;
             }
-            // What is dropped is said again.
+            // A dropped report does not matter, because the next report replaces it.
             outbox.push(Parcel::of("trips", peer_frame::Body::Trips(trips.clone())));
             outbox.push(Parcel::of("known", peer_frame::Body::Known(known.clone())));
         }

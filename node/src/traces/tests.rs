@@ -1,4 +1,4 @@
-//! Spans as a collector gets them.
+//! Tests of the spans that a collector receives.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ impl TraceService for Collector {
     }
 }
 
-/// A collector that is served until the test's runtime ends: where it listens, and what it is sent.
+/// Starts a collector that runs until the test's runtime ends. Returns its URL and the requests
+/// that it receives.
 pub(crate) async fn collector() -> (String, UnboundedReceiver<ExportTraceServiceRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -72,7 +73,7 @@ async fn a_traced_request_is_told_to_the_collector_and_no_other() {
     let names = Names::new(&topology).unwrap();
     let traces = Traces::to(&address, &names, NodeId(0)).unwrap();
 
-    // Not sampled, no context, and none at all.
+    // A context that is not sampled, an invalid context, an empty header and no header.
     for passed in [Some(&*traceparent("00")), Some("nonsense"), Some(""), None] {
         assert!(traces.context(passed).is_none(), "{passed:?}");
     }

@@ -15,12 +15,12 @@ use super::envelope::{Read, node, row, small, stored};
 use super::forward::{found_from, found_to};
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// A page, and what it is worth.
+/// A page of changes, and how current it is.
 #[derive(Debug)]
 pub(crate) struct ServedPage {
     pub(crate) page: Page,
     pub(crate) staleness: Option<Duration>,
-    /// The nodes that hold up level stable.
+    /// The nodes that hold back the stable timestamp.
     pub(crate) waits_for: Vec<NodeId>,
 }
 

@@ -22,30 +22,30 @@ use super::heartbeat::{heartbeat_from, heartbeat_to};
 use super::snapshot::{snapshot_from, snapshot_to};
 use super::{WireError, detach};
 
-/// A result of reading a peer's message.
+/// The result of decoding a peer's message.
 pub(super) type Read<T> = Result<T, WireError>;
 
-/// A required field.
+/// Unwraps a required field.
 pub(super) fn need<T>(field: Option<T>, what: &'static str) -> Read<T> {
     field.ok_or(WireError { what })
 }
 
-/// A number of a smaller type.
+/// Converts a number to a narrower type.
 pub(super) fn small<T: TryFrom<u32>>(number: u32, what: &'static str) -> Read<T> {
     T::try_from(number).map_err(|_| WireError { what })
 }
 
-/// A thing in its stored form.
+/// Decodes a value from its stored encoding.
 pub(super) fn stored<T: Encode>(bytes: &Bytes, what: &'static str) -> Read<T> {
     T::from_record(&detach(bytes)).map_err(|_| WireError { what })
 }
 
-/// A row's storage key.
+/// Decodes a row's storage key.
 pub(super) fn row(bytes: Bytes) -> Read<Row> {
     need(Row::from_bytes(detach(&bytes)), "row")
 }
 
-/// A message as it goes over a link.
+/// Encodes a message for a link.
 pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
     let mut message = body_to(envelope.message);
     if let Some(Body::Heartbeat(heartbeat)) = &mut message {
@@ -64,10 +64,10 @@ pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
     }
 }
 
-/// A message as it came over a link.
+/// Decodes a message that arrived on a link.
 ///
 /// # Errors
-/// [`WireError`] when it is none.
+/// [`WireError`] if a field is missing or malformed.
 pub fn envelope_from_wire(envelope: v1::Envelope) -> Result<Envelope, WireError> {
     let configuration = match &envelope.message {
         Some(Body::Heartbeat(heartbeat)) => envelope.configuration.max(heartbeat.configuration),
@@ -120,8 +120,9 @@ fn place_from(place: v1::Place) -> Place {
     }
 }
 
-/// Three functions, each for one family of kinds, hand on what is not theirs. `None`, which nobody accepts,
-/// would be a kind without a form on the wire: the tests go through all of them.
+/// Encodes the body through a chain of functions, each of which handles one family of messages and passes
+/// on the rest. `None` would mean a kind without a wire format, which peers reject. The tests cover all
+/// kinds.
 fn body_to(message: Message) -> Option<Body> {
     Some(match message {
         Message::Heartbeat(heartbeat) => Body::Heartbeat(heartbeat_to(heartbeat)),
@@ -645,7 +646,7 @@ pub(super) fn epoch_from(epoch: Option<v1::ShardEpoch>) -> Read<ShardEpoch> {
     })
 }
 
-/// The zero ballot is an absent one.
+/// The zero ballot is encoded as an absent field.
 pub(super) fn ballot_to(ballot: Ballot) -> Option<v1::Ballot> {
     (ballot != Ballot::ZERO).then(|| v1::Ballot {
         n: ballot.n,

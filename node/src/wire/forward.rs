@@ -24,7 +24,7 @@ use hansa_proto::v1::peer_forwarded::Result as WireResult;
 use super::envelope::{Read, need, node, row, small, stored};
 use super::{WireError, detach, ttl_from_ms};
 
-/// A request as it goes to another node; its deadline is the time left.
+/// Encodes a request for another node. Its deadline is the remaining time.
 pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
     v1::ForwardedRequest {
         command: Some(command_to(request.command)),
@@ -46,7 +46,7 @@ pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
     }
 }
 
-/// A request as it came from another node.
+/// Decodes a request from another node.
 pub(super) fn request_from(request: v1::ForwardedRequest) -> Read<Request> {
     let retry = |retry: v1::ForwardedRetry| Ok((node(retry.node)?, level_from(retry.level)?));
     Ok(Request {
@@ -186,7 +186,7 @@ fn scan_from(scan: v1::ForwardedScan, order: Order) -> Read<Command> {
     Ok(Command::Scan(Scan::new(keyspace, &range, order, limit)))
 }
 
-/// The outcome of a request as it goes back.
+/// Encodes the outcome of a forwarded request.
 pub(super) fn result_to(result: Result<Reply, Refusal>) -> WireResult {
     match result {
         Ok(reply) => WireResult::Reply(v1::ForwardedReply {
@@ -206,7 +206,7 @@ pub(super) fn result_to(result: Result<Reply, Refusal>) -> WireResult {
     }
 }
 
-/// The outcome of a request as it came back.
+/// Decodes the outcome of a forwarded request.
 pub(super) fn result_from(result: WireResult) -> Read<Result<Reply, Refusal>> {
     Ok(match result {
         WireResult::Reply(reply) => Ok(Reply {

@@ -8,20 +8,21 @@ use hansa_proto::v1;
 use crate::failure::Failure;
 use crate::limits::NODES_MAX;
 
-/// The attempt of a request id that named none.
+/// The attempt number of a request ID that did not specify its attempt.
 pub(crate) const UNSAID: u32 = u32::MAX;
 
-/// Lowest bits of a clock value that name the node which told it to a client. 64 values are left for each millisecond.
+/// The low bits of a clock value that identify the node that sent it to a client. This leaves 64 values per
+/// millisecond.
 const NODE_BITS: u32 = 10;
 const _: () = assert!(NODES_MAX <= 1 << NODE_BITS);
 
-/// A clock value as this node tells it to clients: the next one that names the node.
+/// The clock value to send to clients: a slightly later value whose low bits are this node's number.
 pub(crate) fn told(hlc: Hlc, node: NodeId) -> Hlc {
     let next = (hlc.0 >> NODE_BITS).saturating_add(1);
     Hlc(next << NODE_BITS | u64::from(node.0))
 }
 
-/// Who told it.
+/// The node that sent this clock value to the client.
 pub(crate) fn teller(issued_hlc: u64) -> NodeId {
     NodeId((issued_hlc & ((1 << NODE_BITS) - 1)) as u16)
 }
@@ -42,13 +43,13 @@ pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
     }
 }
 
-/// Whether a request id named its attempt, or came over a `Pipe`.
+/// Whether a request ID specified its attempt, or arrived on a `Pipe`.
 pub(crate) fn is_said(id: &v1::RequestId) -> bool {
     id.attempt != UNSAID
 }
 
-/// Whether an id was issued after a moment, by the clock of the node that it names. `since` is that moment as
-/// [`DefaultLevels::since`](crate::defaults::DefaultLevels::since) has it, behind the clocks of all nodes.
+/// Whether an ID was issued after a given time, by the clock of the issuing node. `since` comes from
+/// [`DefaultLevels::since`](crate::defaults::DefaultLevels::since), which adds the maximum clock skew to that time.
 pub(crate) fn is_after(id: &v1::RequestId, since: Hlc) -> bool {
     Hlc(id.issued_hlc).plus_ms(CLOCKS_APART_MAX_MS + 1) > since
 }

@@ -239,7 +239,8 @@ fn results() -> Vec<Result<Reply, Refusal>> {
     replies.chain(refusals.map(Err)).collect()
 }
 
-/// Every kind at least once. A new kind does not compile until it has its number here.
+/// Numbers the kinds of messages, to check that the tests cover all of them. A new kind does not compile until it
+/// is listed here.
 fn number(message: &Message) -> usize {
     match message {
         Message::Heartbeat(_) => 0,
@@ -868,7 +869,7 @@ fn taken(change: impl FnOnce(&mut v1::RequestOptions)) -> Result<Options, Failur
     options(&names(), at_noon(), Some(asked), Level::Eventual, None)
 }
 
-/// The field and reason of a refusal.
+/// The field and the reason of the error for these options.
 fn refused(change: impl FnOnce(&mut v1::RequestOptions)) -> (&'static str, &'static str) {
     let failure = taken(change).unwrap_err();
     assert_eq!(failure.applied, Applied::No);

@@ -9,31 +9,31 @@ use super::level_from_wire;
 use crate::failure::Failure;
 use crate::limits::{STALENESS_MAX_MS, WISHES_MAX};
 
-/// One wish.
+/// One ranked consistency preference.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Wish {
     pub(crate) level: Level,
-    /// As of the core's request: makes a wish at level eventual one of bounded staleness.
+    /// As in the core's request, a bound turns level eventual into bounded staleness.
     pub(crate) max_staleness: Option<Duration>,
-    /// How long it is waited for; `None` until the request's deadline.
+    /// How long to wait for this preference. `None` means until the request's deadline.
     pub(crate) within: Option<Duration>,
 }
 
 impl Wish {
-    /// Whether it is asked for while a better one is waited for.
+    /// Whether this preference is requested while a higher-ranked preference is still pending.
     pub(crate) fn races(&self) -> bool {
         self.level != Level::Eventual
     }
 }
 
-/// See `Options`.
+/// The consistency fields of `Options`, which describes them.
 pub(super) struct RequestedConsistency {
     pub(super) level: Level,
     pub(super) max_staleness: Option<Duration>,
     pub(super) wishes: Vec<Wish>,
 }
 
-/// The level of a request's options, and what belongs to it.
+/// Parses the level, the staleness bound and the preferences in a request's options.
 pub(super) fn wanted(
     options: &v1::RequestOptions,
     default_level: Level,
@@ -82,7 +82,7 @@ pub(super) fn wanted(
         return Err(Failure::invalid(field, message));
     }
     Ok(RequestedConsistency {
-        // What the request is counted among until it is known which wish is granted.
+        // The metrics use this level until one of the preferences is met.
         level: Level::Eventual,
         max_staleness: None,
         wishes,
@@ -102,7 +102,8 @@ fn wish(wish: &v1::Wish) -> Result<Wish, Failure> {
     })
 }
 
-/// A level and its bound of staleness, which level bounded has and no other; `None` when none was named.
+/// Parses a level and its staleness bound, which only level bounded has. The level is `None` if it is
+/// unspecified.
 fn one(
     level_field: &'static str,
     field: &'static str,
