@@ -1,7 +1,7 @@
-//! One suite for every storage engine. What each case asks for stands in `store_support/`.
+//! One test suite for all storage engines. The cases are implemented in `store_support/`.
 //!
-//! Cases that need a file system of their own run in a process with private mounts, so that nothing is left
-//! behind whatever happens. Where the machine does not permit that, they say `not run:` and why.
+//! Cases that need their own file system run in a process with private mounts, so that they never leave a
+//! mount behind. If the machine does not permit that, they print `not run:` and the reason.
 
 use hansa_node::store::Engine;
 
@@ -56,7 +56,7 @@ macro_rules! conformance {
     )+};
 }
 
-/// The cases for engines that keep something.
+/// The cases for persistent engines.
 macro_rules! durability {
     ($($name:ident: $engine:expr;)+) => {$(
         mod $name {
@@ -132,7 +132,7 @@ durability! {
     sled_on_disk: Engine::Sled;
 }
 
-/// `sled` keeps what was dropped.
+/// Only for `fjall`, because `sled` does not free dropped log entries.
 #[test]
 fn logs_of_fjall_give_back_what_was_dropped() {
     cases::space_of_logs();
@@ -143,7 +143,8 @@ fn the_memory_engine_says_what_it_can_not() {
     cases::memory_has_no_checkpoint();
 }
 
-/// No test: the process that crash tests start and kill. Does nothing when run with the others.
+/// Not a test: this is the process that the crash tests start and kill. It does nothing in a normal test
+/// run.
 #[test]
 fn writer_process() {
     crash::writer_process();

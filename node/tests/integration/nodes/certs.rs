@@ -1,4 +1,4 @@
-//! Who gets in where nodes have certificates, on each port.
+//! Tests of authentication on each port of a node that has certificates.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -36,16 +36,17 @@ use crate::nodes::support::{Cluster, PATIENCE};
 /// The cluster's id in `support`.
 const CLUSTER: &str = "three";
 const ADMIN_SERVICE: &str = "hansa.v1.Admin";
-/// Ways to get in: those who show nothing, or something that is not enough.
+/// Identities that pass the TLS handshake but are not authenticated: no certificate, or a
+/// certificate for another cluster.
 const STRANGERS: [&str; 3] = ["nobody", "elsewhere", "node-elsewhere"];
-/// Those whom no handshake lets in.
+/// Certificates that fail the TLS handshake.
 const UNBELIEVED: [&str; 2] = ["ended", "other-authority"];
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// All certificates are as old as this, days.
+/// The age of all certificates, in days.
 const BEGAN_BEFORE: u32 = 10;
 
-/// Somebody who makes certificates, in a folder of their own.
+/// A certificate authority with its own directory.
 struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -69,7 +70,8 @@ impl Authority {
         self.folder.path()
     }
 
-    /// Makes a certificate for a node or user, good until so many days from now, in the folder.
+    /// Issues a certificate for a node or user, valid until `days` from now, and writes it to the
+    /// directory.
     fn make(&self, file: &str, kind: Kind, name: &str, cluster: &str, days: i32) {
         self.make_for(
             &KeyPair::generate().unwrap(),
@@ -112,7 +114,7 @@ impl Authority {
     }
 }
 
-/// All that the tests show, under the authority of the cluster.
+/// Creates the cluster's certificate authority, and all certificates that the tests present.
 fn certificates() -> Authority {
     let authority = Authority::new();
     for node in ["node-0", "node-1", "node-2"] {
@@ -134,7 +136,7 @@ fn secured(nodes: usize, certs: PathBuf) -> Cluster {
     })
 }
 
-/// A connection on which this is shown; `nobody` shows nothing.
+/// Connects with the certificate named `shown`. The name `nobody` presents no certificate.
 async fn channel(folder: &Path, shown: &str, address: impl ToString) -> Result<Channel, String> {
     let shown = Some(shown).filter(|name| *name != "nobody");
     let folder = Folder::read(folder, shown).unwrap();
@@ -144,7 +146,7 @@ async fn channel(folder: &Path, shown: &str, address: impl ToString) -> Result<C
     connected.map_err(|error| format!("{error:?}"))
 }
 
-/// Calls every method of all services with an empty request; what each was answered.
+/// Calls every method of all services with an empty request, and returns each result.
 async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let mut answers = Vec::new();
@@ -156,7 +158,7 @@ async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     ] {
         for method in pool.get_service_by_name(service).unwrap().methods() {
             let path = format!("/{service}/{}", method.name());
-            // Its greeting is for everybody, and its requests are tried beside this.
+            // Anyone may open a `Pipe`. Its requests are tested separately.
             if method.name() == "Pipe" {
                 continue;
             }
@@ -172,7 +174,7 @@ async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     answers
 }
 
-/// What plain HTTP is answered: the status.
+/// Sends a plaintext HTTP request, and returns the status code.
 async fn status_of(address: SocketAddr, asked: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head =
@@ -184,7 +186,7 @@ async fn status_of(address: SocketAddr, asked: &str) -> String {
     answer.split(' ').nth(1).unwrap().to_owned()
 }
 
-/// What a `Pipe` answers to a read.
+/// Sends a read on a `Pipe`, and returns the reply.
 async fn ask_a_pipe(channel: Channel) -> pipe_reply::Body {
     let get = v1::GetRequest {
         keyspace: "things".to_owned(),
@@ -248,7 +250,8 @@ async fn every_call_is_refused_to_who_shows_no_certificate_of_the_cluster() {
     fs::copy(authority.path().join("ca.crt"), other.path().join("ca.crt")).unwrap();
     for shown in UNBELIEVED {
         let folder = if shown == "ended" { &authority } else { &other };
-        // TLS 1.3 tells a client that it is not believed after its side of the handshake.
+        // In TLS 1.3, a client learns that its certificate was rejected only after its side of the
+        // handshake.
         if let Ok(channel) = channel(folder.path(), shown, address).await {
             let mut client = Grpc::new(channel);
             assert!(
@@ -364,7 +367,7 @@ async fn who_dials_a_node_believes_no_other_certificate_and_a_renewed_one_at_onc
     cluster.stop_all().await;
 }
 
-/// Whether a connection ends with its first call.
+/// Whether the first call fails because the connection was closed.
 async fn refuses(mut client: Grpc<Channel>) -> bool {
     let path = format!("/{ADMIN_SERVICE}/Status").parse().unwrap();
     let codec = ProstCodec::<(), ()>::default();
@@ -428,7 +431,7 @@ async fn new_certificates_are_taken_without_a_restart_and_broken_ones_are_not() 
     let key = authority.path().join("node-0.key");
     let kept = fs::read(&key).unwrap();
     fs::copy(authority.path().join("node-1.key"), &key).unwrap();
-    // Nobody tells that they were looked at and left.
+    // The node does not report that it has checked and ignored the files, so wait for two checks.
     tokio::time::sleep(2 * CERTS_LOOKED_AT).await;
     assert!(channel(authority.path(), "user", address).await.is_ok());
     assert_eq!(ends_at().await, first);
@@ -444,7 +447,7 @@ async fn new_certificates_are_taken_without_a_restart_and_broken_ones_are_not() 
     cluster.stop_all().await;
 }
 
-/// Silent ones and broken ones.
+/// Covers both connections that send nothing and connections that send an invalid handshake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_handshakes_hold_nobody_up() {
     const BROKEN: u64 = 10_000;

@@ -1,4 +1,4 @@
-//! What replicas say to each other costs what they differ by, not what they hold.
+//! Checks that replication traffic depends on the differences between replicas, not on the amount of data.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +16,8 @@ const CHANGED: usize = 10;
 /// Bytes of a value.
 const VALUE: usize = 1024;
 
-/// What a region that comes back may receive: the changed entries, and what nodes say to each other when one starts.
-/// A twentieth of what the regions hold.
+/// The most bytes that a returning region may receive, for the changed entries and the startup messages. This is a
+/// twentieth of the data.
 const BACK_BYTES_MAX: u64 = (KEYS * VALUE / 20) as u64;
 
 /// Bytes of messages that the third region received since its start.

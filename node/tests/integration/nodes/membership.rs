@@ -1,4 +1,4 @@
-//! Nodes that are given up or hold a change back, and what they and the others make of that.
+//! Tests of nodes that are force-removed or that block a topology change.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use hansa_proto::v1::{ApplyTopologyRequest, Level, TopologyRequest};
 
 use crate::nodes::support::{Cluster, PATIENCE};
 
-/// Looks until something is so that no event tells of; the test fails with what was seen last.
+/// Polls until `look` succeeds. After the timeout, fails with the last error.
 pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
     let begun = Instant::now();
     loop {
@@ -21,7 +21,8 @@ pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<
     }
 }
 
-/// So many regions, of which the first three hold the keyspaces. Returns when all have the first configuration, which is no applied one.
+/// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have the first configuration, which does not
+/// come from an applied topology.
 async fn configured(regions: usize) -> Cluster {
     let cluster = Cluster::start_with(regions, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
@@ -65,7 +66,7 @@ fn giving_up(node: &str) -> ApplyTopologyRequest {
     }
 }
 
-/// What a node says to a change: the lines of what it has changed, or why it has not.
+/// Sends a topology change to a node. Returns the lines that describe the changes, or the error message.
 pub(super) async fn apply(
     cluster: &Cluster,
     node: usize,
@@ -78,7 +79,7 @@ pub(super) async fn apply(
     Ok(reply.into_inner().changes)
 }
 
-/// Returns when the first node knows that this one has left.
+/// Force-removes a node, and waits until the first node knows that it has left.
 pub(super) async fn give_up(cluster: &Cluster, node: &str) {
     until(async || apply(cluster, 0, &giving_up(node)).await).await;
     until(async || {
@@ -102,7 +103,7 @@ async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs(
         said.as_ref()
             .is_err_and(|it| it.contains("lost its data and must recover its votes from it"))
     };
-    // Only planned until that node has heard of the loss: before, it would be done.
+    // Only plan the change until the node has heard of the data loss. Before that, the change would be applied.
     let plan = ApplyTopologyRequest {
         plan_only: true,
         ..giving_up("node-1")
@@ -191,7 +192,7 @@ async fn a_node_that_goes_by_its_file_learns_that_it_was_removed_also_when_anoth
     for node in [0, 1] {
         until(async || apply(&cluster, node, &again).await).await;
     }
-    // The second time it knows that from its store.
+    // After the second restart, the node learns of its removal from its own store.
     for _ in 0..2 {
         cluster.restart(2).await;
         until(async || {

@@ -1,4 +1,4 @@
-//! Whole nodes inside this process, on loopback: started, asked, stopped, killed.
+//! Tests that start, query, stop and kill complete nodes in this process, on loopback addresses.
 
 mod certs;
 mod changes;

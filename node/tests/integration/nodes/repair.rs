@@ -1,4 +1,4 @@
-//! Rows that differ though no log lacks an entry.
+//! Tests of repairing rows that differ although no log entry is missing.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use hansa_proto::v1::{Level, RepairReply, RepairRequest, RepairStart};
 
 use crate::nodes::support::{Client, Cluster, PATIENCE};
 
-/// Deletes the row of a key, of which no log and no peer is told.
+/// Deletes a key's row directly from the store, bypassing the log and the peers.
 fn lose_row(store: &dyn Store, key: &str) {
     let mut lost = Vec::new();
     let mut look = |row: &[u8], _: Bytes| {
@@ -29,7 +29,8 @@ fn lose_row(store: &dyn Store, key: &str) {
     store.sync().unwrap();
 }
 
-/// Compares all rows until every shard was compared with every peer: nodes that just started have yet to meet.
+/// Repeats a repair until every shard was compared with every peer. Nodes that just started may not be
+/// connected yet.
 async fn compared(client: &mut Client, start: RepairStart) -> RepairReply {
     let begun = Instant::now();
     loop {

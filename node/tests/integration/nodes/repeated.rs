@@ -1,4 +1,4 @@
-//! A write that is sent again as it was, without a word that it is a retry, takes effect once or has an unknown outcome.
+//! Checks that a write that is resent unchanged, without being marked as a retry, takes effect once or has an unknown outcome.
 
 use hansa_node::store::Engine;
 use hansa_proto::v1::pipe_reply::Body as Reply;
@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::nodes::support::{Client, Cluster, KEYSPACE};
 
-/// How calls are made.
+/// The transport for calls.
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Unary,
@@ -43,7 +43,7 @@ impl Connection {
         }
     }
 
-    /// The reply, or the reason why there is none.
+    /// Sends a request, and returns the reply or the error reason.
     async fn ask(&mut self, body: Ask) -> Result<Reply, String> {
         match self {
             Connection::Unary(client) => unary(client, body).await.map_err(|status| {
@@ -121,7 +121,7 @@ fn atomic(options: Option<RequestOptions>) -> Ask {
     })
 }
 
-/// Each write that is repeated, and what takes its effect back in between, so that a second effect shows also where two are as one.
+/// The writes to repeat. An idempotent write comes with a write that undoes it in between, so that a second application is visible.
 fn writes(options: impl Fn(u32) -> Option<RequestOptions>) -> Vec<(Ask, Option<Ask>)> {
     let add = || Change::Add("tea".into());
     vec![
@@ -141,7 +141,7 @@ fn writes(options: impl Fn(u32) -> Option<RequestOptions>) -> Vec<(Ask, Option<A
     ]
 }
 
-/// What the node shows of all of them.
+/// Reads the results of all those writes from a node.
 async fn shown(cluster: &Cluster, node: usize) -> Vec<String> {
     let mut connection = Connection::open(cluster, node, Way::Unary).await;
     let get = |keyspace: &str, sort: &str| v1::GetRequest {

@@ -1,4 +1,4 @@
-//! What a node still knows after it was away.
+//! Tests of a node's data after a restart.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -189,7 +189,7 @@ async fn a_node_that_lost_its_disk_refills_and_does_not_vote() {
     let mut first = cluster.client(0).await;
     first.put_when_there_is_a_quorum("key", "value").await;
     cluster.stop(2).await;
-    // In memory nothing is kept: it comes back with an identity and no data.
+    // The memory engine keeps nothing, so the node returns with its identity but without data.
     cluster.restart(2).await;
     let mut lost = cluster.client(2).await;
     lost.get_when_it_came("key", "value").await;

@@ -1,4 +1,4 @@
-//! One node alone: what it serves, what it refuses to start with, and that it stops.
+//! Tests of a single node: serving requests, startup errors and shutdown.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -97,7 +97,7 @@ async fn a_call_does_not_wait_for_delayed_acknowledgements() {
         took.push(begun.elapsed());
     }
     took.sort();
-    // Without TCP_NODELAY on both sides it is 40 ms and more.
+    // Without TCP_NODELAY on both sides, a call takes 40 ms or more.
     assert!(took[25] < Duration::from_millis(20), "p50 {:?}", took[25]);
     cluster.stop_all().await;
 }

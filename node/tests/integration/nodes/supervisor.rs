@@ -1,4 +1,4 @@
-//! What whoever started the process hears of it (`sd_notify`).
+//! Tests of the notifications to the service manager (`sd_notify`).
 
 use std::io::Write as _;
 use std::os::unix::net::UnixDatagram;
@@ -12,8 +12,8 @@ use crate::nodes::support::{Cluster, PATIENCE};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// A process that says it stops is killed when it does not end. The nodes run in a process of their own, because its variables are
-/// all its nodes'.
+/// A service manager kills a process that reports stopping and then keeps running. The nodes run in a separate process, because
+/// environment variables apply to all nodes in a process.
 #[test]
 fn an_evicted_node_that_begins_anew_does_not_say_that_it_stops() {
     if std::env::var_os(SOCKET).is_some() {
@@ -36,14 +36,14 @@ fn an_evicted_node_that_begins_anew_does_not_say_that_it_stops() {
         .unwrap();
     let mut go_on = nodes.stdin.take().unwrap();
     let mut heard = Vec::new();
-    // Nodes answer a moment before they say that they are ready: they go on when that was heard.
+    // Nodes serve requests shortly before they report readiness, so the child waits until the reports have arrived.
     for so_far in [3, 6] {
         while heard.len() < so_far
             && let Some(word) = hear(&socket)
         {
             heard.push(word);
         }
-        // Who does not listen any more has failed, and says why.
+        // If the child has closed its input, it has failed, and its output gives the reason.
         let _ = writeln!(go_on);
     }
     let nodes = nodes.wait_with_output().unwrap();
@@ -52,14 +52,14 @@ fn an_evicted_node_that_begins_anew_does_not_say_that_it_stops() {
     socket.set_nonblocking(true).unwrap();
     heard.extend(std::iter::from_fn(|| hear(&socket)));
     let (ready, stopping) = ("READY=1", "STOPPING=1");
-    // Three start; one stops and starts, and begins anew; all stop.
+    // Three nodes start. One stops, starts, and then restarts with an empty store. Finally, all nodes stop.
     let expected = [
         ready, ready, ready, stopping, ready, ready, stopping, stopping, stopping,
     ];
     assert_eq!(heard, expected);
 }
 
-/// What was said next; `None` when nothing comes.
+/// Receives the next notification. Returns `None` if none arrives.
 fn hear(socket: &UnixDatagram) -> Option<String> {
     let mut words = [0; 256];
     let length = socket.recv(&mut words).ok()?;
@@ -67,7 +67,7 @@ fn hear(socket: &UnixDatagram) -> Option<String> {
     Some(word.trim().to_owned())
 }
 
-/// Returns when whoever started this process has heard that all nodes are ready.
+/// Waits until the parent process has received the readiness notifications of all nodes.
 async fn heard_ready() {
     let line = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
     line.await.unwrap().unwrap();
@@ -86,7 +86,7 @@ async fn evict_one_of_three() {
     cluster.stop(2).await;
     let begun = Instant::now();
     let region = "region-2".to_owned();
-    // Refused until it has been silent for some seconds.
+    // The eviction is rejected until the region has been silent for some seconds.
     while let Err(status) = first
         .admin
         .evict_region(EvictRegionRequest {
@@ -98,7 +98,7 @@ async fn evict_one_of_three() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.restart(2).await;
-    // Its old store is put aside when it begins anew.
+    // The node sets its old store aside when it restarts with an empty store.
     let store = cluster.store_path(2);
     let is_outdated = || {
         let mut names = std::fs::read_dir(store.parent().unwrap()).unwrap();

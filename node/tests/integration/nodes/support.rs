@@ -27,10 +27,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Every level a client can ask for.
 pub(crate) const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
-/// A keyspace of registers that lives everywhere.
+/// A register keyspace that is stored in all regions.
 pub(crate) const KEYSPACE: &str = "things";
 
-/// Keyspaces of other types, each named after its own.
+/// Keyspaces of the other types, each named after its type.
 const OTHERS: [&str; 5] = ["counter", "quota", "set", "multi", "map"];
 
 fn keyspace(name: &str, value_type: &str, nodes: usize) -> KeyspaceSettings {
@@ -52,7 +52,7 @@ fn topology(nodes: usize) -> TopologySettings {
         name: format!("region-{number}"),
         nodes: vec![NodeSettings {
             name: format!("node-{number}"),
-            // Nobody dials these: every node is told where the others are.
+            // These addresses are never used, because `dial` overrides them on every node.
             peer_address: format!("127.0.0.1:{}", 2 * number + 1),
             client_address: format!("127.0.0.1:{}", 2 * number + 2),
         }],
@@ -106,8 +106,8 @@ impl Running {
             .expect("a node does not panic")
     }
 
-    /// Drops its tasks in the middle of whatever they do: what is not yet handed to the disk never will be. The
-    /// process lives on, so what the engine has buffered is not lost: the store's own tests kill a process.
+    /// Aborts the node's tasks, so writes that have not reached the store are lost. The process survives, so
+    /// the engine's buffers are not lost. The store's own tests cover killing a process.
     pub(crate) async fn abort(self) {
         self.served.abort();
         assert!(self.served.await.is_err(), "it had ended by itself");
@@ -196,11 +196,11 @@ impl Cluster {
         }
     }
 
-    /// Starts a node again, where it was.
+    /// Restarts a node with the same directory and addresses.
     pub(crate) async fn restart(&mut self, number: usize) {
         let settings = self.settings[number].clone();
         let begun = std::time::Instant::now();
-        // The sockets of an aborted node go a moment after it.
+        // The sockets of an aborted node close shortly after the abort.
         let listeners = loop {
             match Listeners::bind(&settings) {
                 Ok(listeners) => break listeners,
@@ -208,7 +208,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
-        // So do the threads that hold its files.
+        // The threads that hold the node's files also end shortly after the abort.
         for lock in ["LOCK", "store/LOCK"] {
             let lock = settings.data_dir.join(lock);
             while std::fs::File::open(&lock).is_ok_and(|file| file.try_lock().is_err()) {
@@ -241,7 +241,7 @@ impl Cluster {
         values.sum()
     }
 
-    /// What a node was told.
+    /// The settings of a node.
     pub(crate) fn settings(&self, number: usize) -> &Settings {
         &self.settings[number]
     }
@@ -279,7 +279,7 @@ impl Client {
         }
     }
 
-    /// Writes; the reply's session token.
+    /// Writes a value, and returns the session token of the reply.
     pub(crate) async fn put(
         &mut self,
         key: &str,
@@ -297,7 +297,6 @@ impl Client {
         Ok(reply.header.unwrap().session_token.to_vec())
     }
 
-    /// Reads.
     pub(crate) async fn get(
         &mut self,
         key: &str,
@@ -351,7 +350,7 @@ impl Client {
         Ok(page.rows.into_iter().map(number).collect())
     }
 
-    /// Writes at level strong until a quorum is there: nodes that just started have yet to find each other.
+    /// Retries a strong write until it succeeds. Nodes that just started may not have a quorum yet.
     pub(crate) async fn put_when_there_is_a_quorum(&mut self, key: &str, value: &str) {
         let begun = std::time::Instant::now();
         while let Err(status) = self.put(key, value, Level::Strong).await {

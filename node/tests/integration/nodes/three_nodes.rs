@@ -30,7 +30,7 @@ async fn every_node_writes_and_reads_at_every_level() {
     cluster.stop_all().await;
 }
 
-/// Two regions move money between two rows of one key; whoever reads them, wherever, finds the sum that there was.
+/// Two regions transfer money between two rows of one key. Every read in every region must see the original sum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_sees_half_of_an_atomic_write() {
     const SUM: i64 = 1000;

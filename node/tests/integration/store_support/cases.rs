@@ -1,4 +1,4 @@
-//! Cases that need no accident.
+//! Conformance cases without injected faults.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::groups::noise;
 use super::{OPTIONS, delete, pairs, put, verify_all};
 
-/// An empty store and the directory it lies in.
+/// An empty store and its directory.
 pub(crate) struct Bench {
     pub(crate) store: Arc<dyn Store>,
     _dir: TempDir,
@@ -58,7 +58,7 @@ pub(crate) fn forgotten(bench: &Bench) {
     let batch: Vec<Write> = write(Family::Log).chain(write(Family::Data)).collect();
     store.apply(&batch).unwrap();
     store.sync().unwrap();
-    // Told in two steps, as a log grows.
+    // Forget the entries in two steps, as for a growing log.
     for end in [500, 1500] {
         let (from, to) = (Bytes::copy_from_slice(&names[10]), names[end]);
         store.forget(Family::Log, from, Bytes::copy_from_slice(&to));
@@ -77,7 +77,7 @@ pub(crate) fn forgotten(bench: &Bench) {
     let log = left(Family::Log);
     let kept = names[..10].iter().chain(&names[1500..]);
     assert!(kept.clone().all(|name| log.contains(&name.to_vec())));
-    // Only `sled` keeps what nobody reads.
+    // Only `sled` keeps forgotten entries.
     if store.engine() != Engine::Sled {
         assert_eq!(log.len(), kept.count());
     }
@@ -98,7 +98,7 @@ pub(crate) fn order(bench: &Bench) {
         .iter()
         .map(|key| put(Family::Data, key, key))
         .collect();
-    // Neighbours in the list of families, to notice a scan that leaves its own.
+    // Write to the adjacent families, to detect a scan that leaves its own family.
     store
         .apply(&[
             put(Family::Meta, [0xff; 50], "m"),
@@ -168,7 +168,7 @@ pub(crate) fn last_write_counts(bench: &Bench) {
     assert_eq!(store.get(Family::Data, b"a").unwrap(), None);
 }
 
-/// While batches go in, every snapshot must show one number everywhere.
+/// While batches are applied, every snapshot must show the same number in all records.
 pub(crate) fn atomic_for_readers(bench: &Bench) {
     let store = &*bench.store;
     let write = |n: u32| -> Vec<Write> {
@@ -199,7 +199,7 @@ pub(crate) fn atomic_for_readers(bench: &Bench) {
                     assert!(value.chunks(4).all(|number| *number == first[..]));
                 }
             }
-            // Without a snapshot, a single value is of one moment.
+            // Even without a snapshot, a single value is never torn.
             let now = store.get(Family::Data, b"z").unwrap().unwrap();
             assert!(now.chunks(4).all(|number| *number == now[..4]));
         }
@@ -384,13 +384,13 @@ pub(crate) fn reopen(engine: Engine) {
             .flat_map(|i| Family::ALL.map(|family| put(family, format!("{n}/{i}"), noise(1, 9000))))
             .collect();
         store.apply(&batch).unwrap();
-        // Also without a sync: a clean end keeps what was applied.
+        // A clean shutdown keeps the applied writes even without a sync.
         if n % 2 == 0 {
             store.sync().unwrap();
         }
         let again = open(engine, dir.path(), OPTIONS);
         assert!(matches!(again, Err(StoreError::InUse { .. })));
-        // A snapshot keeps the directory: nobody else may open it while it is being read.
+        // A snapshot keeps the directory locked, so the store cannot be reopened while it is being read.
         let snapshot = store.snapshot().unwrap();
         drop(store);
         assert!(matches!(
@@ -445,8 +445,8 @@ pub(crate) fn memory_has_no_checkpoint() {
     assert_eq!(text, "storage engine memory cannot write a checkpoint");
 }
 
-/// What is on disk after everything was overwritten often is bounded by what is live: three times that, and
-/// the engine's fixed files.
+/// After many overwrites, the size on disk is at most three times the live data, plus the engine's fixed
+/// files.
 pub(crate) fn space_after_overwrite(engine: Engine) {
     const FIXED: u64 = 96 << 20;
     let dir = tempfile::tempdir().unwrap();
@@ -464,7 +464,7 @@ pub(crate) fn space_after_overwrite(engine: Engine) {
         store.sync().unwrap();
     }
     store.maintain().unwrap();
-    // What compaction replaced goes at the latest when the store is opened again.
+    // Reopening the store deletes any remaining files that compaction has replaced.
     drop(store);
     let store = open(engine, dir.path(), OPTIONS).unwrap();
     let disk = store.stats().disk_bytes;
@@ -479,7 +479,8 @@ pub(crate) fn space_after_overwrite(engine: Engine) {
     assert_eq!(verify_all(&*store).unwrap().records.iter().sum::<u64>(), 48);
 }
 
-/// Logs that are written for ever, and dropped but for their last entries, take bounded space by themselves.
+/// Logs that grow continually and keep only their last entries take bounded space without explicit
+/// maintenance.
 pub(crate) fn space_of_logs() {
     const LOGS: u64 = 16;
     const ENTRIES: u64 = 1600;
@@ -500,7 +501,7 @@ pub(crate) fn space_of_logs() {
         }
     }
     store.sync().unwrap();
-    // What compaction replaced goes at the latest when the store is opened again.
+    // Reopening the store deletes any remaining files that compaction has replaced.
     drop(store);
     let store = open(Engine::Fjall, dir.path(), OPTIONS).unwrap();
     let disk = store.stats().disk_bytes;

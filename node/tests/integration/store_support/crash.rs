@@ -15,7 +15,7 @@ use super::{OPTIONS, groups, put, say};
 
 const ACCIDENTS: u32 = 20;
 
-/// Engine, first group and directory, for the process that writes.
+/// The environment variable that passes the engine, the first group and the directory to the writer process.
 const TASK: &str = "HANSA_STORE_WRITER";
 
 /// Writes groups one after the other, and acknowledges each on the error stream once it is synced.
@@ -38,7 +38,7 @@ pub(crate) fn writer_process() {
 /// A running writer. Killed when dropped.
 struct Writer {
     process: Child,
-    /// What it says, line by line, as it comes.
+    /// The lines of the writer's error stream.
     lines: Receiver<String>,
     acknowledged: Option<u64>,
 }
@@ -58,7 +58,7 @@ impl Writer {
             .unwrap();
         let errors = BufReader::new(process.stderr.take().unwrap());
         let (sender, lines) = mpsc::channel();
-        // Ends with the process, or with this writer.
+        // The thread ends when the process exits or the `Writer` is dropped.
         std::thread::spawn(move || {
             for line in errors.lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
@@ -73,7 +73,7 @@ impl Writer {
         }
     }
 
-    /// Takes in a line. Returns whether it was an acknowledgement.
+    /// Processes a line, and returns whether it was an acknowledgement.
     fn take(&mut self, line: &str) -> bool {
         let number = line.strip_prefix("acknowledged ");
         if let Some(n) = number {
@@ -82,7 +82,7 @@ impl Writer {
         number.is_some()
     }
 
-    /// Lets it acknowledge some groups, and then go on for a moment, so that the accident comes anywhere.
+    /// Waits for some acknowledgements and a random delay, so that the fault can hit at any point.
     fn run_for_a_while(&mut self) {
         let mut rng = rand::rng();
         let mut wanted = rng.random_range(2..30);
@@ -93,7 +93,7 @@ impl Writer {
                 false => say(&format!("writer: {line}")),
             }
         }
-        // Not a wait for anything: the accident is to come at a random moment.
+        // This sleep only randomizes the moment of the fault.
         std::thread::sleep(Duration::from_micros(rng.random_range(0..20_000)));
     }
 
@@ -123,8 +123,8 @@ impl Drop for Writer {
     }
 }
 
-/// Runs accidents on one store and checks it after each. `accident` ends the writer and returns what it
-/// acknowledged.
+/// Injects faults into one store, and checks the store after each fault. `accident` ends the writer, and returns
+/// the last group that it acknowledged.
 fn accidents(engine: Engine, what: &str, dir: &Path, accident: impl Fn(Writer) -> Option<u64>) {
     let mut last = None;
     for round in 1..=ACCIDENTS {
@@ -151,9 +151,9 @@ pub(crate) fn kills(engine: Engine) {
     accidents(engine, "kill", dir.path(), Writer::kill);
 }
 
-/// Counts only what was acknowledged before the power went: a sync under way when `ext4` is shut down can
-/// return success with nothing written (plain `fdatasync` of a plain file does, in 18 of 60 cuts). Where
-/// there is power to return, there was no cut.
+/// Counts only the groups that were acknowledged before the cut. A sync that is in progress when `ext4` shuts down
+/// can report success without having written anything: `fdatasync` on an ordinary file did so in 18 of 60 cuts.
+/// After a real power cut, that sync would never return.
 pub(crate) fn power_cuts(engine: Engine) {
     let disk = Ext4::new(1024);
     let dir = disk.path().join("store");
@@ -166,8 +166,8 @@ pub(crate) fn power_cuts(engine: Engine) {
     });
 }
 
-/// A disk that fails under an open store: the sync fails, nothing is taken any more, and what was synced
-/// is there when the store is opened again.
+/// The disk fails under an open store. The sync fails, all further writes are rejected, and the synced data is
+/// intact when the store is reopened.
 pub(crate) fn failed_sync(engine: Engine) {
     let disk = Ext4::new(256);
     let dir = disk.path().join("store");
@@ -176,7 +176,7 @@ pub(crate) fn failed_sync(engine: Engine) {
     store.sync().unwrap();
     let file = std::fs::File::open(dir.join("current/db/db"));
     disk.cut();
-    // The batch may already be refused by the engine; the sync at the latest has to fail.
+    // The engine may already reject the batch. If it does not, the sync must fail.
     let applied = store.apply(&[put(Family::Data, "late", "x")]);
     let synced = store.sync();
     assert!(
@@ -196,7 +196,7 @@ pub(crate) fn failed_sync(engine: Engine) {
     assert_eq!(groups::check(&*store, Some(0)), Ok(Some(0)), "reads go on");
     drop(store);
     if engine == Engine::Sled {
-        // A thread of sled's pool may still have the file, and its lock: until then the disk can not be unmounted.
+        // A thread of sled's pool may still hold the file and its lock, which prevents unmounting the disk.
         let mut wait = Command::new("flock");
         wait.args(["-w", "60", "0"]).stdin(file.unwrap());
         assert!(wait.status().unwrap().success());

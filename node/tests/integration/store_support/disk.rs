@@ -1,4 +1,4 @@
-//! File systems to break: ext4 on a loop device, and a small one in memory.
+//! File systems for fault injection: ext4 on a loop device, and a small file system in memory.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use tempfile::TempDir;
 
 use super::say;
 
-/// Says that this process has mounts of its own.
+/// The environment variable that marks a process with private mounts.
 const PRIVATE: &str = "HANSA_STORE_PRIVATE_MOUNTS";
 
-/// Runs `body` in a process whose mounts nobody else sees: they end with it, however it ends. `case` is
-/// the path of the calling test, including the crate name: the process runs that test again.
+/// Runs `body` in a process with private mounts, which disappear however the process ends. `case` is the
+/// path of the calling test, including the crate name, because the process runs that test again.
 pub(crate) fn with_private_mounts(case: &str, body: impl FnOnce()) {
     if std::env::var_os(PRIVATE).is_some() {
         return body();
@@ -50,7 +50,7 @@ fn unshare() -> Command {
     command
 }
 
-/// Tries what the cases need, in a process of its own.
+/// Checks in a separate process that private mounts of a loop device work.
 fn private_mounts_work() -> Result<(), String> {
     let dir = image_home();
     let script =
@@ -127,7 +127,7 @@ impl Ext4 {
         shut_down(&dir).unwrap();
     }
 
-    /// The power is back: only what was synced before the cut is there.
+    /// Simulates the return of power. Only the data that was synced before the cut remains.
     pub(crate) fn restore(&self) {
         run("umount", &[text(&self.mount)]);
         self.mount();

@@ -1,4 +1,4 @@
-//! Disks that run full.
+//! Conformance cases for a full disk.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,7 +23,7 @@ fn batch(n: u64) -> Vec<Write> {
         .collect()
 }
 
-/// Writes batches until one is refused. Returns its number and why it was.
+/// Writes batches until one is rejected. Returns its number and the error.
 fn fill(store: &dyn Store, first: u64) -> (u64, StoreError) {
     for n in first..BATCHES_MAX {
         if let Err(error) = store.apply(&batch(n)).and_then(|()| store.sync()) {
@@ -33,7 +33,7 @@ fn fill(store: &dyn Store, first: u64) -> (u64, StoreError) {
     panic!("the disk did not run full");
 }
 
-/// Whether all of batch `n` is there. Part of it never is.
+/// Whether batch `n` is stored. Panics if only part of it is stored.
 fn look(store: &dyn Store, n: u64) -> Result<bool, StoreError> {
     let key = format!("{n:05}");
     let mut found = Vec::new();
@@ -55,7 +55,7 @@ fn there(store: &dyn Store, n: u64) -> bool {
     look(store, n).unwrap()
 }
 
-/// Checks that batch `n` is there, or can not be read for want of space: only [`Engine::Sled`] may say that.
+/// Checks that batch `n` is stored. Only [`Engine::Sled`] may instead fail to read for lack of space.
 fn check_on_full_disk(store: &dyn Store, n: u64) {
     match look(store, n) {
         Ok(there) => assert!(there, "batch {n} is gone"),
@@ -70,8 +70,8 @@ fn ballast(path: &Path, mebibytes: usize) {
     fs::write(path, vec![1; mebibytes << 20]).unwrap();
 }
 
-/// The usual case: the reserve is reached before the engine runs into the wall. Nothing breaks, and writes are
-/// taken again once there is space.
+/// The usual case: the store reaches its reserve before the engine runs out of space. Nothing breaks, and the
+/// store accepts writes again once there is space.
 pub(crate) fn with_reserve(engine: Engine) {
     let disk = Small::new(256);
     let options = Options {
@@ -101,8 +101,8 @@ pub(crate) fn with_reserve(engine: Engine) {
     }
 }
 
-/// Without a reserve the engine itself runs out of space. Then the store may be poisoned and an engine may even
-/// fail to read (`sled` writes when it reads), but nothing read is wrong, and what was synced is there afterwards.
+/// Without a reserve, the engine itself runs out of space. The store may then be poisoned, and reads may fail
+/// (`sled` writes when it reads). But no read returns wrong data, and all synced data survives.
 pub(crate) fn without_reserve(engine: Engine) {
     let disk = Small::new(160);
     let options = Options {

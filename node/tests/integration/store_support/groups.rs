@@ -1,8 +1,8 @@
-//! The load of the crash tests: groups of writes that can be checked after the fact.
+//! The workload of the crash tests: groups of writes that can be verified afterwards.
 //!
-//! Group `n` overwrites place `n % PLACES`: sixteen keys over three families with values of 1 B to 1 MiB
-//! made from `n`, in `Meta` the place's stamp `n`, and the key `last`. So a torn group, a lost group and a wrong
-//! byte all show.
+//! Group `n` overwrites place `n % PLACES`. It writes sixteen keys in three families, with values of 1 B to 1
+//! MiB that are derived from `n`. It also writes `n` to the place's stamp and to the key `last`, both in `Meta`.
+//! The check can therefore detect a torn group, a lost group and a wrong byte.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use super::put;
 /// Keys of a group, besides its stamp and `last`.
 const KEYS: u64 = 16;
 
-/// Places for groups: small enough that most writes overwrite.
+/// The number of places for groups. It is small, so that most writes are overwrites.
 const PLACES: u64 = 24;
 
 fn mix(n: u64, i: u64) -> u64 {
@@ -24,7 +24,8 @@ fn mix(n: u64, i: u64) -> u64 {
     x ^ x >> 32
 }
 
-/// Incompressible bytes to cut values from: making each value by itself would be most of the time of a test.
+/// Incompressible bytes from which values are cut. Generating each value separately would dominate the test's
+/// time.
 static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let words = (0..1 << 19).flat_map(|word| mix(0, word).to_le_bytes());
     words.collect()
@@ -80,8 +81,8 @@ fn number(store: &(impl View + ?Sized), key: &str) -> Option<u64> {
     value.map(|value| u64::from_be_bytes(value[..].try_into().unwrap()))
 }
 
-/// Checks that all groups up to `acknowledged` are there, or were overwritten by later ones, and that no
-/// group is there in part. Returns the newest group.
+/// Checks that all groups up to `acknowledged` are stored or were overwritten by later groups, and that no group
+/// is torn. Returns the newest group.
 pub(crate) fn check(store: &dyn Store, acknowledged: Option<u64>) -> Result<Option<u64>, String> {
     let last = number(store, "last");
     if last < acknowledged {

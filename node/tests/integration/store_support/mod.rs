@@ -1,4 +1,4 @@
-//! What the conformance suite is made of.
+//! The cases and helpers of the storage conformance suite.
 
 pub(crate) mod cases;
 pub(crate) mod crash;
@@ -56,12 +56,12 @@ pub(crate) fn pairs(
     pairs
 }
 
-/// Verifies a store to its end, whatever its values mean.
+/// Verifies all records of a store, without interpreting their values.
 pub(crate) fn verify_all(view: &dyn View) -> Result<Counts, Unverified> {
     verify(view, &AtomicBool::new(false), &|_, _| Ok(()))
 }
 
-/// Prints one line that the test runner does not swallow: what was measured, or what was not run.
+/// Prints a line that the test runner does not capture, such as a measurement or a skipped case.
 pub(crate) fn say(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! Bytes that change behind the store's back.
+//! Conformance cases for corrupted data on disk.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -56,8 +56,8 @@ fn spoil(engine: Engine, db: &Path, at: &str, byte: usize) {
     }
 }
 
-/// Opens the engine itself. Its threads of the store just closed hold the file for a moment longer, so its
-/// lock is waited for, as the adapter does.
+/// Opens the engine directly. The threads of the store that was just closed hold the file a little longer, so
+/// this waits for the lock, as the adapter does.
 fn open_sled(db: &Path) -> sled::Db {
     let config = sled::Config::new().path(db).segment_size(16 << 20);
     let until = Instant::now() + Duration::from_secs(30);
@@ -71,7 +71,8 @@ fn open_sled(db: &Path) -> sled::Db {
     }
 }
 
-/// One byte of one record changes, in each of its parts: that record is reported, the others are served.
+/// Corrupts one byte in each part of the record format. The damaged records are reported, and the others are
+/// served.
 pub(crate) fn damaged_record(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
     write_records(&*open(engine, dir.path(), OPTIONS).unwrap());
@@ -102,7 +103,7 @@ pub(crate) fn damaged_record(engine: Engine) {
     };
     assert_eq!((failed.number, failed.damages.len()), (5, 5));
     assert_eq!(failed.to_string(), "5 damaged records");
-    // A damaged record is mended by writing it again.
+    // Writing a damaged record again repairs it.
     store
         .apply(&[3, 50, 51, 52, 199].map(|n| put(Family::Data, key(n), "mended")))
         .unwrap();
@@ -127,7 +128,7 @@ fn files(dir: &Path, into: &mut Vec<PathBuf>) {
     }
 }
 
-/// Flips a bit or zeroes half a kilobyte somewhere where a file holds something.
+/// Flips a bit or zeroes 512 bytes at a random position where a file holds data.
 fn damage(db: &Path, rng: &mut StdRng) {
     let mut all = Vec::new();
     files(db, &mut all);
@@ -152,8 +153,8 @@ fn damage(db: &Path, rng: &mut StdRng) {
     }
 }
 
-/// Whatever happens to the files, the store never panics and never serves a wrong byte. It may report, refuse to
-/// open, or miss records: the last is why there is a store sequence.
+/// Whatever happens to the files, the store never panics and never serves a wrong byte. It may report damage,
+/// fail to open, or lose records. The store sequence exists to detect lost records.
 pub(crate) fn damaged_files(engine: Engine) {
     let mut rng = StdRng::seed_from_u64(3);
     let (mut refused, mut reported, mut missing, mut untouched) = (0, 0, 0, 0);

@@ -1,4 +1,4 @@
-//! Two nodes of the stored cluster in this process, and all rows as text.
+//! Runs two nodes of the stored cluster in this process, and prints all rows as text.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -18,20 +18,20 @@ use tonic::transport::Channel;
 /// How long anything may take on a machine that is busy with other tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The nodes that are kept: a majority of the three.
+/// The nodes whose data is in the fixture: a majority of the three.
 pub(crate) const KEPT: [&str; 2] = ["a", "b"];
 
-/// One keyspace of each type, by its name, and one that is strong only.
+/// One keyspace of each type, named after the type, and the strong-only keyspace `locks`.
 pub(crate) const KEYSPACES: [&str; 9] = [
     "register", "locks", "counter", "quota", "set", "distinct", "multi", "map", "bundle",
 ];
 
-/// So often long values repeat their beginning.
+/// How many times a long value repeats its prefix.
 pub(crate) const REPEATED: usize = 600;
 
 pub(crate) const TOPOLOGY: &str = include_str!("../../stored/topology.toml");
 
-/// How to stop a node, and how it ended.
+/// The sender that stops a node, and the node's task.
 pub(crate) type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError>>);
 
 /// Running nodes.
@@ -42,7 +42,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts the nodes whose data directories lie in `dir`, and waits until they vote.
+    /// Starts the nodes whose data directories are in `dir`, and waits until they vote.
     pub(crate) async fn start(dir: &Path, engine: Engine) -> Nodes {
         let topology = TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY).unwrap();
         let mut all = KEPT.map(|name| {
@@ -76,7 +76,7 @@ impl Nodes {
         Nodes { addresses, running }
     }
 
-    /// Stops them in order.
+    /// Stops the nodes one after the other.
     pub(crate) async fn stop(self) {
         for (stop, served) in self.running {
             let _ = stop.send(());
@@ -85,7 +85,7 @@ impl Nodes {
     }
 }
 
-/// Returns when something holds; fails with why it does not when that takes too long.
+/// Polls until `holds` succeeds. After the timeout, fails with the last error.
 pub(crate) async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
     let begun = Instant::now();
     while let Err(why) = holds().await {
@@ -94,7 +94,7 @@ pub(crate) async fn until(mut holds: impl AsyncFnMut() -> Result<(), String>) {
     }
 }
 
-/// The levels that the node there serves, if it answers.
+/// The levels that the node at this address serves, if it answers.
 pub(crate) async fn levels(address: &str) -> Result<Vec<String>, String> {
     let admin = AdminClient::connect(format!("http://{address}")).await;
     let mut admin = admin.map_err(|it| format!("{address}: {it}"))?;
@@ -105,7 +105,7 @@ pub(crate) async fn levels(address: &str) -> Result<Vec<String>, String> {
         .levels)
 }
 
-/// Returns when the node there serves `strong`.
+/// Waits until the node at this address serves `strong`.
 pub(crate) async fn is_ready(address: &str) {
     until(async || {
         let levels = levels(address).await?;
@@ -125,10 +125,10 @@ pub(crate) fn options(level: Level) -> Option<RequestOptions> {
     })
 }
 
-/// All rows of all keyspaces as reads at this level show them, one in each line, in order.
+/// Reads all rows of all keyspaces at this level, and returns them in order, one per line.
 pub(crate) async fn rows(kv: &mut KvClient<Channel>, level: Level) -> String {
     let mut lines = Vec::new();
-    // Each row is its own strong object: pages are not read so.
+    // Scans do not support level strong, because each row is a separate strong object.
     let pages = match level {
         Level::Strong => Level::Session,
         level => level,

@@ -1,4 +1,4 @@
-//! A cluster of format 1 with closed logs and an evicted region is upgraded node by node, gets both back, and grows.
+//! Upgrades a format 1 cluster node by node. It has a node with closed logs and an evicted region. Both return, and a node is added.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,14 +25,14 @@ use super::{file, pack};
 const PACKED: &str = "1/evicted.lz4";
 const MADE_ON: &str = "127.0.0.1";
 
-/// By the last digit of their ports. The third was closed, the fifth evicted, and the last is new.
+/// The nodes in the order of their ports. The third node's logs were closed, the fifth was evicted, and the last is new.
 const NODES: [&str; 6] = ["eu-1", "eu-2", "eu-3", "us-1", "ap-1", "us-2"];
 const THERE: [usize; 3] = [0, 1, 3];
 const CLOSED: usize = 2;
 const EVICTED: usize = 4;
 const NEW: usize = 5;
 
-/// So many keys there are in each keyspace: some in every shard.
+/// The number of keys in each keyspace, which is enough to put some in every shard.
 const KEYS: usize = 16;
 
 fn address(host: &str, node: usize) -> String {
@@ -56,7 +56,7 @@ async fn add(address: &str, keyspace: &str, amount: i64, level: Level) {
     }
 }
 
-/// Returns when every key of a keyspace has this total there.
+/// Waits until every key of a keyspace has this total on the node at `address`.
 async fn shows(address: &str, keyspace: &str, total: i64, level: Level) {
     let kv = KvClient::connect(format!("http://{address}"))
         .await
@@ -104,8 +104,8 @@ async fn topology(address: &str) -> TopologyReply {
     topology.unwrap().into_inner()
 }
 
-/// Makes the data with a program that writes format 1. Each key of `wide` gets 1 + 10 + 100, of which only the evicted region has the 10,
-/// and each of `home` 1 + 100, the first from the node that is closed.
+/// Creates the fixture with a program that writes format 1. Each key of `wide` gets 1 + 10 + 100, and only the evicted region has the 10.
+/// Each key of `home` gets 1 + 100, and the 1 comes from the node whose logs are closed.
 pub(crate) async fn make(program: &str) {
     let dir = tempfile::tempdir().unwrap();
     let at = |node| address(MADE_ON, node);
@@ -134,7 +134,7 @@ pub(crate) async fn make(program: &str) {
     add(&at(EVICTED), "wide", 10, Level::Eventual).await;
     alone.stop();
 
-    // A region is evicted while a quorum of every shard answers.
+    // An eviction needs a quorum of every shard.
     let mut nodes: Vec<Node> = (0..EVICTED).map(start).collect();
     is_ready(&at(0)).await;
     let evict = EvictRegionRequest {
@@ -150,7 +150,7 @@ pub(crate) async fn make(program: &str) {
     tokio::time::sleep(LOGS_ENDED).await;
     add(&at(0), "home", 100, Level::Strong).await;
     nodes.into_iter().for_each(Node::stop);
-    // The engine cuts files that it made ahead when it opens them again.
+    // Reopening makes the engine truncate its preallocated files.
     for node in 0..NEW {
         let alone = start(node);
         until(async || levels(&at(node)).await.map(drop)).await;

@@ -1,4 +1,4 @@
-//! Makes the data again, with processes of the version that `HANSA_STORED_BY` names. See `README.md`.
+//! Regenerates the fixtures with the program that `HANSA_STORED_BY` names. See `README.md`.
 
 use std::fs;
 use std::path::Path;
@@ -22,13 +22,13 @@ use tonic::transport::Channel;
 use super::cluster::{REPEATED, is_ready, options, rows, until};
 use super::{ADDED, KEPT, STORED, evicted, file, pack};
 
-/// How often all nodes are started again.
+/// How many times all nodes are restarted.
 const RESTARTS: u32 = 5;
 
-/// After so long without a node its neighbours end its logs.
+/// After a node has been down this long, the other nodes of its region have closed its logs.
 pub(crate) const LOGS_ENDED: Duration = Duration::from_secs(10);
 
-/// After so long the values end that are to have ended.
+/// The time to live of the values that must have expired in the fixture.
 const SHORT_TTL_MS: u64 = 1000;
 
 const NODES: [(&str, u16); 3] = [("a", 1), ("b", 2), ("c", 3)];
@@ -98,7 +98,7 @@ async fn it_is_made_again_when_that_is_asked_for() {
             continue_and_configure(&program, dir.path(), engine, format).await;
         }
         let rows = cluster_life(&program, dir.path(), engine).await;
-        // All engines show the same. Times are those of the writes.
+        // All engines must show the same rows, except for expiry times, which depend on when the writes ran.
         let ends = |line: &str| line.split(" until ").next().unwrap().to_owned();
         let without: Vec<String> = rows.lines().map(ends).collect();
         assert_eq!(*first.get_or_insert_with(|| without.clone()), without);
@@ -110,7 +110,8 @@ async fn it_is_made_again_when_that_is_asked_for() {
     }
 }
 
-/// What format 2 brings: the first node pauses until its neighbours close its log, and continues it; a keyspace is added.
+/// Exercises format 2. The first node pauses until its neighbors close its log, and then continues the log. A keyspace is
+/// added.
 async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, format: u8) {
     let nodes = NODES.map(|(name, port)| Node::start(program, dir, engine, name, port));
     let mut client = Client::connect().await;
@@ -138,7 +139,7 @@ async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, forma
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Years in a minute. Returns what the nodes show at the end.
+/// Simulates a long life of the cluster in about a minute. Returns the rows at the end.
 async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
     let start = |nodes: &[(&str, u16)]| -> Vec<Node> {
         let start = |&(name, port): &(&str, u16)| Node::start(program, dir, engine, name, port);
@@ -148,22 +149,22 @@ async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
         let nodes = start(&NODES);
         let mut client = Client::connect().await;
         client.write(round).await;
-        // The last time as after a power cut.
+        // In the last round, kill the nodes to simulate a power cut.
         match round + 1 == RESTARTS {
             true => drop(nodes),
             false => nodes.into_iter().for_each(Node::stop),
         }
     }
-    // The third node is gone for good, and its logs end.
+    // The third node stays down, so its logs are closed.
     let kept = start(&NODES[..KEPT.len()]);
     let mut client = Client::connect().await;
     tokio::time::sleep(LOGS_ENDED).await;
     client.write(RESTARTS).await;
     kept.into_iter().for_each(Node::stop);
-    // The engine cuts files that it made ahead when it opens them again.
+    // Reopening makes the engine truncate its preallocated files.
     let kept = start(&NODES[..KEPT.len()]);
     let mut client = Client::connect().await;
-    // No value ends between a page and the reads of its rows.
+    // Wait, so that no value expires between a scan and the reads of its rows.
     tokio::time::sleep(2 * Duration::from_millis(SHORT_TTL_MS)).await;
     let shown = rows(&mut client.0, Level::Strong).await;
     kept.into_iter().for_each(Node::stop);
@@ -181,7 +182,7 @@ impl Client {
         Client(kv.unwrap())
     }
 
-    /// Some of everything.
+    /// Writes every value type at every level.
     async fn write(&mut self, round: u32) {
         let levels = [Level::Eventual, Level::Session, Level::Strong];
         for (number, level) in (0..).zip(levels) {
@@ -232,7 +233,7 @@ impl Client {
         }
         self.put("register", "written again", "the same", level)
             .await;
-        // Journals hold long values compressed.
+        // The engine's journal compresses long values.
         let long = format!("long {name} ").repeat(REPEATED);
         self.put("register", &format!("long-{name}"), &long, level)
             .await;
@@ -285,7 +286,7 @@ impl Client {
     async fn collections(&mut self, name: &str, level: Level) {
         let changes = [("counter", 5), ("counter", -7), ("quota", 9), ("quota", -4)];
         for (keyspace, by) in changes {
-            // From a quota nothing is taken at level strong.
+            // Quotas are not updated at level strong.
             let level = match keyspace {
                 "quota" => Level::Session,
                 _ => level,
@@ -361,7 +362,7 @@ impl Client {
             .await;
     }
 
-    /// Two values that do not know of each other.
+    /// Writes two concurrent values.
     async fn siblings(&mut self, round: u32) {
         let key = format!("letter-{round}");
         for value in ["hers", "his"] {

@@ -1,4 +1,5 @@
-//! What was stored in any format opens whole: two of the three nodes of a small old cluster. See `node/tests/stored/README.md`.
+//! Checks that data in every stored format is read completely. Each fixture has two of the three nodes of a small, old cluster.
+//! See `node/tests/stored/README.md`.
 
 mod cluster;
 mod evicted;
@@ -15,7 +16,7 @@ use hansa_proto::v1::{Level, TopologyRequest};
 
 use cluster::{KEPT, Nodes, rows};
 
-/// The formats that are kept, and on which engine. Records are the same on both.
+/// The formats and engines that have a fixture. Both engines store the same records.
 const STORED: [(u8, Engine); 4] = [
     (1, Engine::Fjall),
     (1, Engine::Sled),
@@ -38,7 +39,7 @@ async fn opens_whole((format, engine): (u8, Engine)) {
     let packed = fs::read(file(&format!("{format}/{engine}.lz4"))).unwrap();
     pack::unpack(&packed, dir.path());
     let expected = fs::read_to_string(file(&format!("{format}/{engine}.txt"))).unwrap();
-    // Twice: what the first start writes has to be whole, too.
+    // Start twice, because the data that the first startup writes must also be complete.
     for levels in [
         [Level::Eventual, Level::Strong],
         [Level::Eventual, Level::Session],

@@ -1,15 +1,16 @@
-//! A directory as one compressed file.
+//! Packs a directory into one compressed file.
 //!
 //! ```text
 //! for each file:  length of the path u32 LE | path | length u64 LE | bytes
 //! ```
 //!
-//! Compressed twice: engines make files long ahead, and a single pass leaves a 255th of their zeros.
+//! The data is compressed twice, because engines preallocate long runs of zeros, and one pass
+//! shrinks them only by a factor of 255.
 
 use std::fs;
 use std::path::Path;
 
-/// The files under `dir`, without locks.
+/// Packs the files under `dir`, except for lock files.
 pub(crate) fn pack(dir: &Path) -> Vec<u8> {
     let mut out = Vec::new();
     add(dir, dir, &mut out);
@@ -34,7 +35,7 @@ fn add(root: &Path, dir: &Path, out: &mut Vec<u8>) {
     }
 }
 
-/// Puts them into `dir`.
+/// Unpacks the files into `dir`.
 pub(crate) fn unpack(packed: &[u8], dir: &Path) {
     let once = lz4_flex::decompress_size_prepended(packed).unwrap();
     let all = lz4_flex::decompress_size_prepended(&once).unwrap();
