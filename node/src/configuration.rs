@@ -292,7 +292,7 @@ mod tests {
     use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
 
     #[test]
-    fn a_start_goes_by_the_copy_and_by_its_own_restrictions_unless_a_byte_of_the_copy_differs() {
+    fn startup_uses_the_saved_configuration_with_local_restrictions_unless_it_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let (node, first) = (

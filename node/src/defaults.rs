@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_chosen_counts_after_a_start_and_never_goes_back() {
+    fn default_levels_survive_a_restart_and_ignore_older_versions() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("default-levels");
         let levels = open(&path, 5);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_none_is_passed_over_and_a_newer_format_refused() {
+    fn an_invalid_file_is_ignored_and_a_newer_format_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("default-levels");
         fs::write(&path, "{}").unwrap();
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_refused_is_written_later() {
+    fn a_failed_save_is_retried_by_the_next_call() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("missing/default-levels");
         let levels = open(&path, 1);

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_format_is_written_that_all_nodes_read() {
+    fn a_node_writes_the_newest_format_that_all_nodes_read() {
         let upgraded = [(1, 1), (2, 2), (1, 2), (2, 1), (2, 3)];
         assert_eq!(written(2, 2, &upgraded), [1, 1, 2, 1, 2]);
         assert_eq!(written(2, 1, &upgraded), [1, 1, 1, 1, 1], "it is held back");

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_starts_rise() {
+    fn the_identity_round_trips_and_start_numbers_increase() {
         let (_dir, path, mut identity) = written();
         assert_eq!(Identity::read(&path).unwrap(), Some(identity.clone()));
         let first = identity.begin_start(&path).unwrap();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn two_starts_on_one_copy_have_different_numbers() {
+    fn two_startups_from_the_same_file_get_different_numbers() {
         let (_dir, path, mut identity) = written();
         // Far in the future: the clock adds nothing to the number.
         identity.start = u64::MAX / 2;
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topology_may_grow_at_its_end_and_not_change() {
+    fn the_layout_can_be_extended_but_not_changed() {
         let (dir, _, mut identity) = written();
         let take =
             |identity: &mut Identity, layout: &[u64]| identity.take_layout(dir.path(), layout);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_no_identity() {
+    fn a_missing_file_reads_as_none() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Identity::read(&dir.path().join("identity")).unwrap(), None);
     }
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
+    fn a_newer_format_is_rejected_and_named_in_the_error() {
         let (_dir, path, _) = written();
         fs::write(&path, format!("{TITLE}\nformat = 2\nanything\n")).unwrap();
         let error = Identity::read(&path).unwrap_err().to_string();
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn another_nodes_directory_is_refused_naming_both_and_the_way_out() {
+    fn the_error_for_another_nodes_directory_names_both_nodes_and_the_fix() {
         let (dir, _path, identity) = written();
         assert!(identity.check(dir.path(), "test cluster", "eu-1").is_ok());
         for (cluster, node) in [("test cluster", "us-1"), ("other", "eu-1")] {

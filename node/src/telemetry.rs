@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_filter_is_named() {
+    fn the_error_for_an_invalid_filter_quotes_the_filter() {
         for filter in ["hansa_node=loud", "loud", "", "info,", "warn,hansa_node"] {
             let wrong = subscriber(LogFormat::Text, filter, io::sink).err();
             let text = wrong.map(|error| error.to_string()).unwrap_or_default();

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_last_finds_something_however_greedy_the_others_are() {
+    fn a_new_caller_gets_a_share_however_greedy_the_others_are() {
         let mut shares = Shares::of(1 << 14);
         let callers: Vec<Caller> = (0..8).map(|_| Caller::fresh()).collect();
         let held: Vec<usize> = callers.iter().map(|it| greedy(&mut shares, *it)).collect();

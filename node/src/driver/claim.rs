@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_core_calls_a_vote_waits_as_one_and_a_question_for_nothing() {
+    fn reads_claim_nothing_prepares_claim_the_clock_and_acceptances_are_votes() {
         let vote = Vote {
             row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
             epoch: ShardEpoch::default(),

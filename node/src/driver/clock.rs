@@ -35,7 +35,7 @@ mod tests {
     use super::now;
 
     #[test]
-    fn time_does_not_go_back_and_the_wall_is_in_this_century() {
+    fn time_is_monotonic_and_the_wall_clock_is_in_this_century() {
         let first = now();
         let second = now();
         assert!(second.monotonic >= first.monotonic);

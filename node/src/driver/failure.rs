@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_surely_not_applied_only_when_its_group_was_refused_and_nothing_left() {
+    fn a_write_fails_as_not_applied_only_if_its_group_was_rejected_and_nothing_was_sent() {
         assert_eq!(applied(Some(7), 7, 0, false), Applied::No);
         assert_eq!(applied(Some(7), 9, 8, false), Applied::No);
         assert_eq!(applied(Some(7), 6, 0, false), Applied::Maybe);
@@ -143,7 +143,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn what_left_before_the_failure_is_denied_when_that_is_broken() {
+    fn the_mutant_reports_a_leaked_write_as_not_applied() {
         use crate::mutant::breaking;
         let mutant = DiskMutant::FailureSaysNotApplied;
         let said = breaking(mutant, || applied(None, 7, 8, false));

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_that_sleeps_on_after_mail_is_still_woken_by_a_poke() {
+    fn a_driver_that_keeps_sleeping_after_mail_is_still_woken_by_a_poke() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let until_asleep = || {
             while !mailbox.lock().is_asleep {
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_mailbox_takes_nothing() {
+    fn a_closed_mailbox_accepts_no_mail() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         mailbox.put(link_up(0));
         ask(&mailbox, Caller::NODE, 1, 0).unwrap();
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_told_to_stop_first_takes_what_is_there() {
+    fn stop_is_delivered_after_all_queued_mail() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         ask(&mailbox, Caller::NODE, 1, 0).unwrap();
         mailbox.stop();
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_take_turns_and_peers_wait_for_nobody() {
+    fn callers_take_turns_and_do_not_delay_peer_events() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let (greedy, modest) = (Caller::fresh(), Caller::fresh());
         let full = (0..).find(|id| ask(&mailbox, greedy, *id, 0).is_err());
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_refused_by_their_bytes_until_some_are_taken() {
+    fn requests_over_the_byte_limit_are_rejected_until_some_are_taken() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let half = ROOM / 2 - MAILBOX_EVENT_BYTES - 64;
         ask(&mailbox, Caller::NODE, 1, half).unwrap();
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_waits_by_its_bytes_until_some_are_handled() {
+    async fn peer_messages_over_the_byte_limit_wait_until_some_are_handled() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let envelope = Envelope {
             cluster: ClusterId(1),

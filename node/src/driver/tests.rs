@@ -395,7 +395,7 @@ mod prefetch;
 mod tips;
 
 #[tokio::test]
-async fn every_level_writes_and_reads_and_a_restart_keeps_it() {
+async fn writes_at_every_level_survive_a_restart() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
@@ -419,7 +419,7 @@ async fn every_level_writes_and_reads_and_a_restart_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_write_waits_for_the_disk_and_reads_wait_only_for_what_they_read() {
+async fn a_write_waits_for_its_sync_and_a_read_waits_only_if_it_reads_a_pending_write() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
@@ -492,7 +492,7 @@ async fn the_last_group_before_a_stop_is_stored_with_its_bookkeeping() {
 }
 
 #[tokio::test]
-async fn votes_wait_for_the_sequence_file_and_the_end_brings_it_up_to_date() {
+async fn votes_wait_for_the_sequence_file_and_shutdown_updates_it() {
     votes_wait_for_the_sequence_file(Fixture::new()).await;
 }
 
@@ -516,7 +516,7 @@ async fn votes_wait_for_the_sequence_file(fixture: Fixture) {
 }
 
 #[tokio::test]
-async fn the_sequence_file_is_never_ahead_of_what_the_disk_holds() {
+async fn the_sequence_file_is_never_ahead_of_the_synced_store() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
@@ -561,7 +561,7 @@ async fn after_a_failed_sync_only_eventual_reads_are_served() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_space() {
+async fn a_full_disk_rejects_writes_until_there_is_space() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
@@ -600,7 +600,7 @@ async fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_space() {
 }
 
 #[tokio::test]
-async fn a_read_that_fails_for_want_of_something_costs_no_vote() {
+async fn a_node_recovers_and_votes_after_running_out_of_file_descriptors() {
     const EMFILE: i32 = 24;
     let fixture = Fixture::new();
     let driver = fixture.start();
@@ -626,7 +626,7 @@ async fn a_read_that_fails_for_want_of_something_costs_no_vote() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_to_read_is_not_used_until_the_restart_and_costs_no_vote() {
+async fn a_read_error_disables_the_disk_until_a_restart_and_the_node_keeps_its_vote() {
     const EIO: i32 = 5;
     let fixture = Fixture::new();
     let driver = fixture.start();
@@ -644,7 +644,7 @@ async fn a_disk_that_fails_to_read_is_not_used_until_the_restart_and_costs_no_vo
 }
 
 #[tokio::test]
-async fn a_request_nobody_waits_for_is_forgotten() {
+async fn a_dropped_request_is_cancelled() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
@@ -658,7 +658,7 @@ async fn a_request_nobody_waits_for_is_forgotten() {
 }
 
 #[tokio::test]
-async fn a_power_cut_in_the_middle_of_writes_leaves_what_was_acknowledged() {
+async fn a_power_cut_during_writes_keeps_all_acknowledged_writes() {
     the_power_is_cut(Fixture::new()).await;
 }
 
@@ -725,7 +725,7 @@ async fn the_digest_of_a_shard_changes_with_its_rows_only() {
 }
 
 #[tokio::test]
-async fn a_view_shows_nothing_that_a_power_cut_takes_back() {
+async fn a_view_shows_only_durable_writes() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_ends_when_nobody_waits_for_it() {
+    fn a_scan_ends_when_its_caller_stops_waiting() {
         let waiting = Arc::new(());
         let reader = CancellableReader {
             reader: &Endless,

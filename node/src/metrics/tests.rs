@@ -96,7 +96,7 @@ fn status() -> Status {
 }
 
 #[test]
-fn the_table_names_every_metric_and_no_other() {
+fn the_catalog_lists_exactly_the_exported_metrics() {
     let metrics = metrics();
     fill(&metrics);
     let text = metrics.encode().unwrap();
@@ -144,7 +144,7 @@ fn counts_carry_their_labels() {
 }
 
 #[test]
-fn a_disk_owes_something_while_a_link_stands() {
+fn disk_silence_is_measured_only_while_a_link_is_up() {
     let begun = Instant::now();
     let after = |s| begun + Duration::from_secs(s);
     let mut owed = DiskWaitTimer {

@@ -492,14 +492,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_speaks_in_its_own_name_only() {
+    fn a_peer_cannot_act_as_another_node() {
         crate::mutant::holds_unless(DiskMutant::HelloBelieved, || {
             [1, 2].map(|peer| may_speak_as(&Who::Node(NodeId(1)), NodeId(peer))) == [true, false]
         });
     }
 
     #[test]
-    fn a_peer_refused_again_and_again_is_logged_at_first_and_then_with_a_count() {
+    fn repeated_rejections_are_logged_once_and_then_with_a_count() {
         let (refusals, begun) = (RejectionLog::default(), Instant::now());
         let (one, other) = (Some(NodeId(1)), Some(NodeId(2)));
         let later = begun + REFUSED_PEER_LOG_INTERVAL;

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn number_and_bytes_are_bounded_and_room_comes_back() {
+    async fn the_outbox_limits_count_and_bytes_and_frees_capacity_as_it_drains() {
         let outbox = Outbox::default();
         let stream = outbox.open();
         assert!(outbox.push(parcel(OUTBOX_BYTES_MAX)));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_stream_is_woken_by_a_parcel_and_by_the_end() {
+    async fn a_waiting_stream_is_woken_by_a_parcel_and_by_closing() {
         let outbox = std::sync::Arc::new(Outbox::default());
         let stream = outbox.open();
         let taker = std::sync::Arc::clone(&outbox);

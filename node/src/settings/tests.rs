@@ -229,7 +229,7 @@ fn topology_problems_name_line_and_field() {
 }
 
 #[test]
-fn seventeen_regions_and_none_are_refused() {
+fn a_topology_with_zero_or_seventeen_regions_is_rejected() {
     let mut many = topology();
     for n in 0..14 {
         let mut region = many.regions[0].clone();
@@ -289,7 +289,7 @@ fn names_are_numbered_in_file_order_and_back() {
 }
 
 #[test]
-fn the_digest_covers_what_nodes_must_agree_on_and_no_addresses() {
+fn the_digest_covers_the_shared_settings_but_not_the_addresses() {
     let digest = |change: fn(&mut TopologySettings)| {
         let mut topology = topology();
         change(&mut topology);

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_has_a_unit() {
+    fn sizes_and_durations_require_a_unit() {
         assert_eq!("64MiB".parse(), Ok(Size(64 << 20)));
         assert_eq!("2 GiB".parse(), Ok(Size(2 << 30)));
         assert_eq!("72h".parse(), Ok(Span(Duration::from_secs(259_200))));

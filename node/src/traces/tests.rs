@@ -67,7 +67,7 @@ pub(crate) fn traceparent(flags: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_traced_request_is_told_to_the_collector_and_no_other() {
+async fn only_traced_requests_are_exported_to_the_collector() {
     let (address, mut seen) = collector().await;
     let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
     let names = Names::new(&topology).unwrap();

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_told_clock_value_names_its_node_and_never_lies_behind_the_clock() {
+    fn a_clock_value_for_clients_names_its_node_and_is_ahead_of_the_clock() {
         for hlc in [0, 1, 1023, 1024, (7 << 16) + 65_535] {
             for node in [0, 1, 1023] {
                 let told = told(Hlc(hlc), NodeId(node));

@@ -774,7 +774,7 @@ fn envelope(message: Message) -> Envelope {
 }
 
 #[test]
-fn every_kind_of_message_comes_back() {
+fn every_kind_of_message_round_trips() {
     let mut numbers = BTreeSet::new();
     for message in messages() {
         numbers.insert(number(&message));
@@ -809,7 +809,7 @@ fn random_variations_of_every_message_round_trip() {
 }
 
 #[test]
-fn damaged_messages_are_refused_or_read_as_others_and_never_panic() {
+fn decoding_a_damaged_message_never_panics() {
     let (mut refused, mut read) = (0, 0);
     for message in messages() {
         let bytes = envelope_to_wire(envelope(message)).encode_to_vec();
@@ -958,7 +958,7 @@ fn a_retry_names_the_first_attempt() {
 }
 
 #[test]
-fn a_retry_whose_first_attempt_named_no_level_was_at_the_default() {
+fn a_retry_without_a_first_level_uses_the_default_level() {
     for default in [Level::Eventual, Level::Session, Level::Strong] {
         let asked = v1::RequestOptions {
             request_id: Some(v1::RequestId {
@@ -976,7 +976,7 @@ fn a_retry_whose_first_attempt_named_no_level_was_at_the_default() {
 }
 
 #[test]
-fn tokens_that_can_not_be_used_are_refused_by_kind() {
+fn unusable_tokens_are_rejected_with_a_specific_reason() {
     let cluster = names().cluster();
     let token = |cluster, context: Context| SessionToken::encode(cluster, &context);
     let good = token(cluster, Context::of(RegionId(2), Hlc::from_ms(999_000)));
@@ -1019,7 +1019,7 @@ fn the_smaller_deadline_wins_and_leaves_time_to_answer() {
 }
 
 #[test]
-fn receipts_are_told_by_name_and_rounded_up() {
+fn receipts_use_names_and_round_staleness_up() {
     let header = header(
         &names(),
         NodeId(1),
@@ -1041,7 +1041,7 @@ fn receipts_are_told_by_name_and_rounded_up() {
 }
 
 #[test]
-fn joined_receipts_are_worth_the_worst_part() {
+fn joined_receipts_report_the_weakest_guarantee() {
     let mut sum = receipt();
     let part = Receipt {
         staleness: Some(Duration::from_secs(1)),

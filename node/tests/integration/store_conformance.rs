@@ -29,12 +29,12 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn a_snapshot_does_not_move() {
+            fn a_snapshot_does_not_see_later_writes() {
                 cases::snapshot_isolation(&cases::Bench::new($engine));
             }
 
             #[test]
-            fn what_is_forgotten_takes_nothing_else_along() {
+            fn forgetting_a_range_keeps_all_other_records() {
                 cases::forgotten(&cases::Bench::new($engine));
             }
 
@@ -44,7 +44,7 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn values_and_keys_of_every_size_come_back() {
+            fn values_and_keys_of_every_size_round_trip() {
                 cases::sizes(&cases::Bench::new($engine));
             }
 
@@ -63,17 +63,17 @@ macro_rules! durability {
             use super::*;
 
             #[test]
-            fn a_store_comes_back_when_opened_again() {
+            fn a_reopened_store_keeps_its_data() {
                 cases::reopen($engine);
             }
 
             #[test]
-            fn a_checkpoint_is_a_store_of_one_moment() {
+            fn a_checkpoint_is_a_consistent_copy_of_the_store() {
                 cases::checkpoint($engine);
             }
 
             #[test]
-            fn overwritten_values_give_back_their_space() {
+            fn overwritten_values_free_their_space() {
                 cases::space_after_overwrite($engine);
             }
 
@@ -134,12 +134,12 @@ durability! {
 
 /// Only for `fjall`, because `sled` does not free dropped log entries.
 #[test]
-fn logs_of_fjall_give_back_what_was_dropped() {
+fn fjall_frees_the_space_of_dropped_log_entries() {
     cases::space_of_logs();
 }
 
 #[test]
-fn the_memory_engine_says_what_it_can_not() {
+fn the_memory_engine_rejects_checkpoints() {
     cases::memory_has_no_checkpoint();
 }
 

@@ -326,7 +326,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
 }
 
 #[test]
-fn what_tells_a_peer_of_the_store_waits_for_the_store() {
+fn messages_that_report_stored_state_wait_for_the_store() {
     let mut telling = 0;
     for message in std::iter::successors(Some(heartbeat()), next) {
         let name = message.name();

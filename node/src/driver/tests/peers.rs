@@ -125,7 +125,7 @@ async fn applied(handle: &DriverHandle, entries: u64) {
 }
 
 #[tokio::test]
-async fn an_entry_is_acknowledged_after_its_sync_however_often_it_comes() {
+async fn an_entry_is_acknowledged_only_after_its_sync_even_if_it_is_resent() {
     a_repeated_entry_is_acknowledged(Fixture::with(pair(false))).await;
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
 }
 
 #[tokio::test]
-async fn an_own_entry_is_not_sent_again_before_its_sync() {
+async fn a_local_entry_is_not_resent_before_its_sync() {
     let fixture = Fixture::with(pair(true));
     let driver = fixture.start();
     let handle = driver.handle();
@@ -180,7 +180,7 @@ async fn an_own_entry_is_not_sent_again_before_its_sync() {
 }
 
 #[tokio::test]
-async fn a_forwarded_write_is_answered_after_its_sync_also_when_it_is_asked_again() {
+async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried() {
     let fixture = Fixture::with(pair(false));
     let driver = fixture.start();
     let handle = driver.handle();

@@ -88,6 +88,6 @@ async fn reading_a_change_does_not_scan_the_metadata() {
 }
 
 #[tokio::test]
-async fn no_change_is_told_before_its_sync() {
+async fn a_change_is_not_published_before_its_sync() {
     a_change_waits_for_its_sync(Fixture::with(with_history())).await;
 }

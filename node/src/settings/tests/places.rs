@@ -86,7 +86,7 @@ fn assert_said(said: &str, expected: &str, row: &str) {
 }
 
 #[test]
-fn the_files_of_the_rows_are_good() {
+fn the_unchanged_files_are_valid() {
     assert_eq!(files(NODE, TOPOLOGY), "ok");
 }
 
@@ -285,7 +285,7 @@ fn every_error_about_a_value_of_the_topology_names_its_line() {
 }
 
 #[test]
-fn what_there_is_too_much_or_nothing_of_is_named_by_its_line() {
+fn errors_about_empty_or_oversized_lists_name_their_line() {
     let head = "cluster_id = \"example\"\nepoch = 1\n";
     let region =
         |n: usize, nodes: &str| format!("\n[[regions]]\nname = \"r{n}\"\nnodes = [{nodes}]");
@@ -466,7 +466,7 @@ fn every_error_about_a_value_of_the_node_file_names_its_line() {
 }
 
 #[test]
-fn a_file_that_is_no_text_names_the_line_of_the_first_byte_that_is_none() {
+fn the_error_for_invalid_utf8_names_the_line_of_the_first_bad_byte() {
     let (flags, environment) = Default::default();
     let said = loaded(NODE.as_bytes(), b"a = 1\n\xff", flags, environment);
     assert_said(
@@ -484,7 +484,7 @@ fn a_file_that_is_no_text_names_the_line_of_the_first_byte_that_is_none() {
 }
 
 #[test]
-fn a_value_of_a_flag_or_a_variable_names_that_and_not_the_file() {
+fn an_invalid_flag_or_variable_is_named_instead_of_the_file() {
     let rows = [
         ("node", "mars-1", "node `mars-1` is not in the topology"),
         ("data_dir", "", "the value is empty"),

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_applied_or_refused_by_name() {
+    fn overrides_are_applied_or_rejected_with_a_reason() {
         #[rustfmt::skip]
         let cases = [
             ("keyspaces.carts.v2.ttl=120s", "4 ", ""),
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_comes_back_gets_a_new_number_and_its_region_the_old_one() {
+    fn a_rejoining_node_gets_a_new_number_and_its_region_keeps_its_number() {
         let first = read(FILE).names().unwrap();
         let without = first
             .decided()
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_outlive_other_changes_and_come_back_with_a_move_that_is_taken_back() {
+    fn roles_survive_other_changes_and_are_restored_by_a_rollback() {
         let set = |from: &TopologySpec, values: &[&str]| {
             let values: Vec<String> = values.iter().map(|it| (*it).to_owned()).collect();
             from.with_values(&values).unwrap()

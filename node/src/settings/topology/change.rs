@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn every_difference_is_told_with_what_it_takes() {
+    fn every_difference_is_reported_with_its_procedure() {
         let described = |text: &str| TopologySpec::from_text("t".as_ref(), text).unwrap();
         for (was, is, procedure, says) in CASES {
             assert!(FILE.contains(was), "{was}");

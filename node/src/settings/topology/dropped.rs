@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_purged_before_is_no_reason_to_pass_over_a_purge() {
+    fn a_purge_is_not_skipped_because_its_name_was_purged_before() {
         let purged = apply(&file().names().unwrap(), "keyspaces.carts=none", "carts").unwrap();
         let second = apply(&purged, BACK, "").unwrap();
         let dropped = apply(&second, "keyspaces.carts=none", "").unwrap();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_need_or_would_be_less_protected_is_refused() {
+    fn changes_that_break_dependencies_or_weaken_protection_are_rejected() {
         let first = file().names().unwrap();
         let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
         let abroad = BACK.replace("=us", "=us,eu");

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_named_leaves_first_and_a_wrong_name_lets_none_go() {
+    fn a_named_node_leaves_first_and_a_wrong_name_is_rejected() {
         let left = |leaving: &str, count: usize| {
             let fleet = Fleet {
                 running: region(&["us-1", "us-2", "us-3"]),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_keeps_the_nodes_that_there_are_and_takes_the_first_that_wait() {
+    fn a_node_count_keeps_running_nodes_and_adds_the_first_waiting_nodes() {
         let fleet = Fleet {
             running: region(&["us-10", "us-9"]),
             joining: region(&["us-11", "us-2", "us-9"]),

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_prefix_says_where_a_key_lives() {
+    fn a_key_belongs_to_the_part_with_the_longest_prefix() {
         let names = read(&[
             PART,
             r#"name = "by", type = "register", part_of = "all", prefix = "de/by/""#,
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_rows_take_a_restriction_but_no_part_and_no_encryption() {
+    fn an_existing_keyspace_can_be_restricted_but_cannot_gain_parts_or_encryption() {
         let with = |more| read(&[&format!(r#"name = "x", type = "register"{more}"#)]).unwrap();
         let (plain, restricted) = (with(""), with(r#", residency = "restricted""#));
         assert_eq!(plain.layout(), restricted.layout());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_protect_nothing_is_refused() {
+    fn invalid_protections_are_rejected() {
         for (rest, why) in [
             (r#""register", residency = "eu""#, "expected `restricted`"),
             (r#""register", prefix = "x""#, "is not a part"),

@@ -206,7 +206,7 @@ async fn ask_a_pipe(channel: Channel) -> pipe_reply::Body {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_refused_to_who_shows_no_certificate_of_the_cluster() {
+async fn every_call_is_rejected_without_a_certificate_of_the_cluster() {
     let authority = certificates();
     let mut cluster = secured(1, authority.path().to_owned());
     let address = cluster.settings(0).listen;
@@ -264,7 +264,7 @@ async fn every_call_is_refused_to_who_shows_no_certificate_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_refused_to_who_has_no_grant() {
+async fn every_call_is_rejected_for_a_user_without_grants() {
     let authority = certificates();
     let mut cluster = secured(1, authority.path().to_owned());
     let user = channel(authority.path(), "user", cluster.settings(0).listen)
@@ -302,7 +302,7 @@ async fn every_call_is_refused_to_who_has_no_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denied_key_gets_in_with_no_certificate_of_it() {
+async fn every_certificate_of_a_denied_key_is_rejected() {
     let (authority, key) = (certificates(), KeyPair::generate().unwrap());
     for file in ["stolen", "twin"] {
         authority.make_for(&key, file, Kind::User, "root", CLUSTER, 30);
@@ -329,7 +329,7 @@ async fn a_denied_key_gets_in_with_no_certificate_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_dials_a_node_believes_no_other_certificate_and_a_renewed_one_at_once() {
+async fn a_dialler_trusts_only_the_expected_node_and_accepts_its_renewed_certificate() {
     let authority = certificates();
     authority.make("node-0", Kind::Node, "node-0", CLUSTER, -1);
     let mut cluster = secured(1, authority.path().to_owned());
@@ -417,7 +417,7 @@ async fn only_the_node_that_a_certificate_names_may_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_certificates_are_taken_without_a_restart_and_broken_ones_are_not() {
+async fn new_certificates_are_loaded_without_a_restart_and_broken_ones_are_ignored() {
     let authority = certificates();
     let mut cluster = secured(1, authority.path().to_owned());
     let address = cluster.settings(0).listen;
@@ -449,7 +449,7 @@ async fn new_certificates_are_taken_without_a_restart_and_broken_ones_are_not() 
 
 /// Covers both connections that send nothing and connections that send an invalid handshake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_handshakes_hold_nobody_up() {
+async fn broken_handshakes_do_not_delay_other_clients() {
     const BROKEN: u64 = 10_000;
     let authority = certificates();
     let mut cluster = secured(1, authority.path().to_owned());

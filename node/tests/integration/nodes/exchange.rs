@@ -27,7 +27,7 @@ async fn received(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_region_that_was_away_receives_what_changed_and_not_what_it_holds() {
+async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     let mut cluster = Cluster::start_with(3, Engine::Fjall, |settings| {
         settings[2].metrics_listen = Some("127.0.0.1:0".parse().unwrap());
     });

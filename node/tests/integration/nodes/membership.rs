@@ -91,7 +91,7 @@ pub(super) async fn give_up(cluster: &Cluster, node: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs() {
+async fn every_node_rejects_force_removing_a_node_whose_votes_are_needed_for_recovery() {
     let mut cluster = configured(5).await;
     let mut first = cluster.client(0).await;
     first.put_when_there_is_a_quorum("key", "value").await;
@@ -121,7 +121,7 @@ async fn every_node_refuses_by_name_to_give_up_one_whose_votes_a_lost_one_needs(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_names_the_one_that_keeps_the_cluster_at_format_1() {
+async fn every_node_names_the_node_that_keeps_the_cluster_at_format_1() {
     let hold_back = |all: &mut [Settings]| all[1].format_max = Some(1);
     let mut cluster = Cluster::start_with(3, Engine::Fjall, hold_back);
     let change = setting(&["keyspaces.orders.type=register"]);
@@ -136,7 +136,7 @@ async fn every_node_names_the_one_that_keeps_the_cluster_at_format_1() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_given_up_during_a_move_is_named_among_the_changes_once() {
+async fn a_node_force_removed_during_rebalancing_is_listed_once_in_the_changes() {
     let mut cluster = configured(3).await;
     cluster.stop(2).await;
     until(async || apply(&cluster, 0, &setting(&["nodes.node-2=none"])).await).await;
@@ -166,7 +166,7 @@ async fn plan_is_rejected_for_the_same_reason_as_the_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
+async fn a_node_removed_while_down_does_not_hold_the_format_back() {
     let mut cluster = configured(3).await;
     cluster.stop(2).await;
     cluster.stop(0).await;
@@ -177,7 +177,7 @@ async fn a_node_that_has_left_unheard_does_not_hold_the_format_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_goes_by_its_file_learns_that_it_was_removed_also_when_another_has_its_name() {
+async fn a_node_that_uses_its_file_learns_of_its_removal_even_if_its_name_was_reused() {
     let mut cluster = configured(3).await;
     let mut old = cluster.client(2).await;
     old.put_when_there_is_a_quorum("key", "value").await;

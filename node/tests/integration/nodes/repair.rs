@@ -53,7 +53,7 @@ async fn compared(client: &mut Client, start: RepairStart) -> RepairReply {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_a_disk_lost_is_found_and_comes_back() {
+async fn repair_finds_and_restores_a_lost_row() {
     let mut cluster = Cluster::start(3, Engine::Fjall);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("kept", "1").await;

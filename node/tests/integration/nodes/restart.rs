@@ -12,7 +12,7 @@ use crate::nodes::membership::until;
 use crate::nodes::support::{Cluster, LEVELS, PATIENCE, serve_briefly, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_acknowledged_is_there_after_a_restart_and_the_node_votes_again() {
+async fn acknowledged_writes_survive_a_restart_and_the_node_votes_again() {
     let mut cluster = Cluster::start(1, Engine::Fjall);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("first", "value").await;
@@ -38,7 +38,7 @@ async fn everything_acknowledged_is_there_after_a_restart_and_the_node_votes_aga
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_catches_up_and_the_others_go_on_without_it() {
+async fn the_cluster_continues_without_a_stopped_node_and_the_node_catches_up() {
     let mut cluster = Cluster::start(3, Engine::Fjall);
     let mut first = cluster.client(0).await;
     first.put_when_there_is_a_quorum("before", "one").await;
@@ -61,7 +61,7 @@ async fn a_node_that_was_away_catches_up_and_the_others_go_on_without_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_aborted_in_the_middle_of_writes_has_everything_it_acknowledged_and_votes_again() {
+async fn a_node_aborted_during_writes_keeps_acknowledged_writes_and_votes_again() {
     let mut cluster = Cluster::start(1, Engine::Fjall);
     for round in 0..4 {
         let mut client = cluster.client(0).await;
@@ -106,7 +106,7 @@ async fn a_node_aborted_in_the_middle_of_writes_has_everything_it_acknowledged_a
 }
 
 #[tokio::test]
-async fn a_shortened_store_is_refused_and_served_again_with_rebuild() {
+async fn a_truncated_store_is_rejected_and_a_rebuild_recovers_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings(3, 0, dir.path(), Engine::Fjall);
     serve_briefly(settings.clone()).await;

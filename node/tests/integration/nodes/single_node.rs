@@ -26,7 +26,7 @@ async fn every_level_writes_and_reads() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_told_before_the_data_directory_is_touched() {
+async fn a_port_in_use_is_reported_before_the_data_directory_is_touched() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut settings = settings(1, 0, &dir.path().join("data"), Engine::Fjall);
@@ -42,7 +42,7 @@ async fn a_port_in_use_is_told_before_the_data_directory_is_touched() {
 }
 
 #[tokio::test]
-async fn the_directory_of_another_node_is_refused_naming_both() {
+async fn the_error_for_another_nodes_directory_names_both_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let first = settings(2, 0, dir.path(), Engine::Fjall);
     serve_briefly(first).await;
@@ -55,7 +55,7 @@ async fn the_directory_of_another_node_is_refused_naming_both() {
 }
 
 #[tokio::test]
-async fn a_node_told_to_stop_while_it_opens_ends_well_and_leaves_the_directory_free() {
+async fn a_node_stopped_during_startup_exits_cleanly_and_unlocks_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(1, 0, dir.path(), Engine::Fjall);
     for _ in 0..2 {
@@ -103,7 +103,7 @@ async fn a_call_does_not_wait_for_delayed_acknowledgements() {
 }
 
 #[tokio::test]
-async fn two_nodes_can_not_share_a_directory() {
+async fn two_nodes_cannot_share_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(1, 0, dir.path(), Engine::Fjall);
     let listeners = Listeners::bind(&settings).unwrap();

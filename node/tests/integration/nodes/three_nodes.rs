@@ -32,7 +32,7 @@ async fn every_node_writes_and_reads_at_every_level() {
 
 /// Two regions transfer money between two rows of one key. Every read in every region must see the original sum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_sees_half_of_an_atomic_write() {
+async fn readers_never_see_half_of_an_atomic_write() {
     const SUM: i64 = 1000;
     let mut cluster = Cluster::start(3, Engine::Fjall);
     let mut writers = [cluster.client(0).await, cluster.client(1).await];
@@ -117,7 +117,7 @@ async fn digests_become_equal_and_status_shows_the_links() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alone_a_node_serves_eventual_and_refuses_strong() {
+async fn an_isolated_node_serves_eventual_requests_and_rejects_strong_requests() {
     let mut cluster = Cluster::start(3, Engine::Memory);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("key", "value").await;

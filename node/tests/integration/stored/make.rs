@@ -82,7 +82,7 @@ impl Drop for Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_is_made_again_when_that_is_asked_for() {
+async fn fixtures_are_made_again_on_request() {
     let Ok(program) = std::env::var("HANSA_STORED_BY") else {
         println!("not run: stored data is made again: HANSA_STORED_BY names no program");
         return;
