@@ -182,7 +182,7 @@ pub(crate) struct ConfigurationFollower {
 impl ConfigurationFollower {
     /// Catches up with the store, which may be newer than the copy, and then applies each new configuration until the driver ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
-        self.tell_drift(names);
+        self.report_drift(names);
         if let Some(kept) = names.configuration() {
             self.edge.follow(Arc::clone(kept)).await;
         }
@@ -255,7 +255,7 @@ impl ConfigurationFollower {
 
     /// Prepares the metrics and the stored format for a new topology, and then publishes the topology.
     fn go_by(&self, names: &Arc<Names>) {
-        self.tell_drift(names);
+        self.report_drift(names);
         self.greeting.negotiate_format(names);
         self.edge.go_by(names);
         if !names.takes_part(self.me) {
@@ -266,7 +266,7 @@ impl ConfigurationFollower {
     }
 
     /// Reports how the node's topology file differs from the configuration.
-    fn tell_drift(&self, names: &Arc<Names>) {
+    fn report_drift(&self, names: &Arc<Names>) {
         if names.version() == 0 {
             // The node uses the file itself, so there is no drift.
             return;

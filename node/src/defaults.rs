@@ -132,7 +132,7 @@ impl DefaultLevels {
         });
         let none = |_| KeyspaceLevel {
             level: AtomicU8::new(0),
-            since: AtomicU64::new(behind_all(clock()).0),
+            since: AtomicU64::new(after_all_clocks(clock()).0),
         };
         let levels = DefaultLevels {
             path,
@@ -212,7 +212,7 @@ impl DefaultLevels {
                 current.level.store(level, Ordering::Release);
                 current
                     .since
-                    .store(behind_all(clock()).0, Ordering::Release);
+                    .store(after_all_clocks(clock()).0, Ordering::Release);
             }
         }
         self.version.store(chosen.version, Ordering::Relaxed);
@@ -225,7 +225,7 @@ impl DefaultLevels {
 }
 
 /// A clock value that no node has reached yet, allowing for the maximum clock skew.
-fn behind_all(now: Hlc) -> Hlc {
+fn after_all_clocks(now: Hlc) -> Hlc {
     Hlc(now
         .0
         .saturating_add(Hlc::from_ms(CLOCKS_APART_MAX_MS + 1).0))
@@ -255,7 +255,7 @@ mod tests {
     }
 
     fn both(levels: &DefaultLevels) -> [(Level, u64); 2] {
-        let ahead = behind_all(Hlc(0)).0;
+        let ahead = after_all_clocks(Hlc(0)).0;
         [0, 1].map(|at| {
             let since = levels.since(KeyspaceId(at)).0;
             (levels.of(KeyspaceId(at)), since - ahead)

@@ -144,7 +144,7 @@ pub use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, NewestTip, Tip};
 
 /// How often to check whether a snapshot has become durable.
-const DURABLE_LOOK: Duration = Duration::from_millis(5);
+const DURABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sends messages to other nodes.
 pub trait Outbound: Send + Sync + 'static {
@@ -254,7 +254,7 @@ fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
-    let around = PipelineShared {
+    let shared = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),
         mailbox: Arc::clone(&mailbox),
@@ -275,7 +275,7 @@ fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver
         condition: condition_seen,
     };
     let prefetch = Prefetch::start(Arc::clone(&parts.store), Arc::clone(&mailbox), meter)?;
-    let pipeline = Pipeline::start(&around, parts.sequence, parts.replica.store_sequence())?;
+    let pipeline = Pipeline::start(&shared, parts.sequence, parts.replica.store_sequence())?;
     let turns = Turns::new(
         turns::ReplicaOrigin {
             replica: parts.replica,
@@ -283,7 +283,7 @@ fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver
             opened: parts.opened,
             next_start: parts.next_start,
         },
-        around,
+        shared,
         pipeline,
         prefetch,
         status,
@@ -411,9 +411,9 @@ impl DriverHandle {
         let mut asked = RequestGuard::open(self, caller).ok_or_else(full)?;
         let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let read = request.command.is_read();
-        let (answerer, outcome) = oneshot::channel();
+        let (reply_to, outcome) = oneshot::channel();
         self.mailbox
-            .request(caller, id, request, answerer)
+            .request(caller, id, request, reply_to)
             .map_err(|refused| match refused {
                 MailboxError::Full => full(),
                 MailboxError::Closed => stopping(Applied::No),
@@ -612,7 +612,7 @@ impl DriverHandle {
             if begun.elapsed() > DISK_SILENT_MAX {
                 return Err(failed(&"the disk is not responding"));
             }
-            tokio::time::sleep(DURABLE_LOOK).await;
+            tokio::time::sleep(DURABLE_POLL_INTERVAL).await;
         }
         Ok(view)
     }

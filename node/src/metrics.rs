@@ -309,7 +309,7 @@ pub struct Metrics {
     pub(crate) security: SecurityMetrics,
     pub(crate) streams: StreamMetrics,
     names: LiveNames,
-    owed: Mutex<DiskWaitTimer>,
+    disk_timer: Mutex<DiskWaitTimer>,
     /// Keyspace names by number, with an entry for every possible keyspace.
     keyspaces: Vec<OnceLock<Word>>,
     topology_epoch: Gauge,
@@ -400,7 +400,7 @@ impl Metrics {
             lost_keyspaces: Gauge::default(),
             store_bytes: Gauge::default(),
             names: live,
-            owed: Mutex::new(DiskWaitTimer {
+            disk_timer: Mutex::new(DiskWaitTimer {
                 links: BTreeSet::new(),
                 since: Instant::now(),
             }),
@@ -629,7 +629,7 @@ impl Metrics {
     pub fn link(&self, peer: NodeId, up: bool) {
         let labels = peer_labels(&self.names.get(), peer);
         self.link_up.get_or_create(&labels).set(i64::from(up));
-        self.owed().link(peer, up, Instant::now());
+        self.disk_timer().link(peer, up, Instant::now());
     }
 
     /// Records the topology in use. `drift` is the number of differences between it and the node's topology file.
@@ -668,12 +668,14 @@ impl Metrics {
     /// How long the disk has made nothing durable although it should have. Zero while no link is up, because the node may then have
     /// nothing to write.
     pub fn disk_silent_for(&self) -> Duration {
-        self.owed().silent_for(Instant::now())
+        self.disk_timer().silent_for(Instant::now())
     }
 
     /// Poisoning is harmless: each change of the timer is a single call.
-    fn owed(&self) -> MutexGuard<'_, DiskWaitTimer> {
-        self.owed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn disk_timer(&self) -> MutexGuard<'_, DiskWaitTimer> {
+        self.disk_timer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the metrics from the replica's status. Called before the metrics are read.
@@ -753,7 +755,7 @@ impl Observer for Metrics {
     }
 
     fn group(&self, group: &GroupStats) {
-        self.owed().since = Instant::now();
+        self.disk_timer().since = Instant::now();
         self.groups.inc();
         self.group_events.inc_by(group.events as u64);
         self.group_writes.inc_by(group.writes as u64);
@@ -775,7 +777,7 @@ impl Observer for Metrics {
 
     fn condition(&self, condition: &Condition) {
         // Restart the timer, because a full disk made nothing durable.
-        self.owed().since = Instant::now();
+        self.disk_timer().since = Instant::now();
         let name = match condition {
             Condition::Serving => "serving",
             Condition::DiskFull => "disk_full",

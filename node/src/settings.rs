@@ -338,7 +338,7 @@ impl Settings {
             problems.extend(address_problem(&format!("dial.{name}"), address));
         }
         problems.extend(self.equal_listeners(&place));
-        problems.extend(self.bare_keys());
+        problems.extend(self.unencrypted_keys_problem());
         let located = |problem: Problem| {
             let place = place(&problem.field);
             problem.at(place)
@@ -356,7 +356,7 @@ impl Settings {
 
     /// Reports a problem if the node would store subject keys unencrypted. They would remain on the disk after an
     /// erasure.
-    fn bare_keys(&self) -> Option<Problem> {
+    fn unencrypted_keys_problem(&self) -> Option<Problem> {
         let (region, _) = self.topology.nodes().find(|(_, it)| it.name == self.node)?;
         let region = &self.topology.regions[region].name;
         let mut held = self

@@ -15,7 +15,7 @@ pub(super) struct Failure {
     /// The life of the replica that the failure ends.
     pub(super) life: u64,
     /// If known, the first group from which on no write was applied to the store.
-    pub(super) nothing_from: Option<u64>,
+    pub(super) unapplied_from: Option<u64>,
     pub(super) trouble: DiskTrouble,
     /// The message of the underlying error.
     pub(super) cause: Arc<str>,
@@ -68,7 +68,7 @@ impl Failure {
 /// A request whose caller is waiting for the outcome.
 #[derive(Debug)]
 pub(super) struct OpenRequest {
-    pub(super) answerer: ReplySender,
+    pub(super) reply_to: ReplySender,
     /// The group in which the request was first stepped.
     pub(super) group: u64,
     /// Whether the request only reads.
@@ -78,14 +78,14 @@ pub(super) struct OpenRequest {
 impl OpenRequest {
     /// Sends the outcome. A caller that has stopped waiting is ignored.
     pub(super) fn answer(self, result: Result<Reply, Refusal>) {
-        let _ = self.answerer.send(result);
+        let _ = self.reply_to.send(result);
     }
 
     /// Fails the request, and reports whether it may have been applied. `leaked` is the newest group during
     /// which a message that may carry a write was sent before the group was durable.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         let untouched = failure
-            .nothing_from
+            .unapplied_from
             .is_some_and(|from| self.group >= from && self.group > leaked);
         let rules = DiskRules::of_process();
         let said = rules.broken(DiskMutant::FailureSaysNotApplied);
@@ -114,16 +114,16 @@ mod tests {
     use super::*;
     use tokio::sync::oneshot;
 
-    fn applied(nothing_from: Option<u64>, group: u64, leaked: u64, read: bool) -> Applied {
-        let (answerer, mut outcome) = oneshot::channel();
+    fn applied(unapplied_from: Option<u64>, group: u64, leaked: u64, read: bool) -> Applied {
+        let (reply_to, mut outcome) = oneshot::channel();
         let failure = Failure {
             life: 0,
-            nothing_from,
+            unapplied_from,
             trouble: DiskTrouble::Full,
             cause: "a test".into(),
         };
         OpenRequest {
-            answerer,
+            reply_to,
             group,
             read,
         }

@@ -57,7 +57,7 @@ pub(super) struct Group {
     pub(super) batch: Option<Arc<Vec<Write>>>,
     /// The store sequence after its writes, if it has any.
     pub(super) sequence: Option<u64>,
-    pub(super) says: Vec<Output>,
+    pub(super) outputs: Vec<Output>,
     /// Whether any output must wait for the sequence file.
     pub(super) votes: bool,
     /// The number of steps that added a write or an output.
@@ -76,7 +76,7 @@ impl Group {
             writes: 0,
             batch: None,
             sequence: None,
-            says: Vec::new(),
+            outputs: Vec::new(),
             votes: false,
             events: 0,
             bytes: 0,
@@ -87,14 +87,14 @@ impl Group {
     /// Creates the next, empty group, with capacity for as many outputs as this group has.
     pub(super) fn successor(&self) -> Group {
         Group {
-            says: Vec::with_capacity(self.says.len()),
+            outputs: Vec::with_capacity(self.outputs.len()),
             ..Group::new(self.number + 1, self.life)
         }
     }
 
     /// The number of writes and outputs.
     pub(super) fn held(&self) -> usize {
-        self.writes + self.says.len()
+        self.writes + self.outputs.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -115,15 +115,15 @@ impl Group {
 
     pub(super) fn send(&mut self, to: NodeId, envelope: Envelope) {
         self.votes |= envelope.message.is_vote();
-        self.says.push(Output::Send { to, envelope });
+        self.outputs.push(Output::Send { to, envelope });
     }
 
     pub(super) fn reply(&mut self, open: OpenRequest, result: Result<Reply, Refusal>) {
-        self.says.push(Output::Reply { open, result });
+        self.outputs.push(Output::Reply { open, result });
     }
 
     pub(super) fn forget(&mut self, shard: ShardId, origin: Origin, upto: Seq) {
-        self.says.push(Output::Forget {
+        self.outputs.push(Output::Forget {
             from: layout::entry(shard, origin, 0),
             to: layout::entry(shard, origin, upto.saturating_add(1)),
         });
@@ -131,8 +131,8 @@ impl Group {
 
     /// Fails all requests that wait for this group, and drops its messages.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
-        for say in self.says {
-            if let Output::Reply { open, result } = say {
+        for output in self.outputs {
+            if let Output::Reply { open, result } = output {
                 open.fail_with(result, failure, leaked);
             }
         }

@@ -37,7 +37,7 @@ pub(super) enum Mail {
         caller: Caller,
         id: OpId,
         request: Box<Request>,
-        answerer: ReplySender,
+        reply_to: ReplySender,
     },
     /// A message from a peer.
     Received {
@@ -141,7 +141,7 @@ impl Inner {
     fn next_request(&mut self) -> Option<Mail> {
         let caller = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&caller)?;
-        let (id, (request, answerer)) = requests.pop_first()?;
+        let (id, (request, reply_to)) = requests.pop_first()?;
         match requests.is_empty() {
             true => drop(self.requests.remove(&caller)),
             false => self.turns.push_back(caller),
@@ -151,7 +151,7 @@ impl Inner {
             caller,
             id,
             request,
-            answerer,
+            reply_to,
         })
     }
 
@@ -215,7 +215,7 @@ impl Mailbox {
         caller: Caller,
         id: OpId,
         request: Request,
-        answerer: ReplySender,
+        reply_to: ReplySender,
     ) -> Result<(), MailboxError> {
         let request = Box::new(request);
         let mut inner = self.lock();
@@ -227,7 +227,7 @@ impl Mailbox {
         }
         let requests = inner.requests.entry(caller).or_default();
         let first = requests.is_empty();
-        requests.insert(id, (request, answerer));
+        requests.insert(id, (request, reply_to));
         if first {
             inner.turns.push_back(caller);
         }
@@ -350,7 +350,7 @@ impl Mailbox {
         inner.mail.clear();
         inner.turns.clear();
         let requests = std::mem::take(&mut inner.requests).into_values().flatten();
-        requests.map(|(_, (_, answerer))| answerer).collect()
+        requests.map(|(_, (_, reply_to))| reply_to).collect()
     }
 }
 
@@ -464,8 +464,8 @@ mod tests {
     }
 
     fn ask(mailbox: &Mailbox, caller: Caller, id: u64, bytes: usize) -> Result<(), MailboxError> {
-        let (answerer, _) = oneshot::channel();
-        mailbox.request(caller, OpId(id), put(bytes), answerer)
+        let (reply_to, _) = oneshot::channel();
+        mailbox.request(caller, OpId(id), put(bytes), reply_to)
     }
 
     /// Takes up to `max` items, and returns their request IDs. `None` stands for mail that is not a request.

@@ -119,7 +119,7 @@ pub(super) struct Pipeline {
 type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
 
 struct Stages {
-    around: PipelineShared,
+    shared: PipelineShared,
     queues: Mutex<Queues>,
     has_work: Condvar,
 }
@@ -146,16 +146,16 @@ impl Queues {
 impl Pipeline {
     /// Starts both threads. `newest` is the current store sequence, which must be durable.
     pub(super) fn start(
-        around: &PipelineShared,
+        shared: &PipelineShared,
         sequence: SequenceFile,
         newest: u64,
     ) -> io::Result<Pipeline> {
-        around
+        shared
             .progress
             .sequence
             .store(sequence.current(), Ordering::Release);
         let mut releaser = Releaser {
-            around: around.clone(),
+            shared: shared.clone(),
             file: sequence,
             newest,
             write_at: None,
@@ -170,7 +170,7 @@ impl Pipeline {
         };
         let mut pipeline = Pipeline {
             stages: Arc::new(Stages {
-                around: around.clone(),
+                shared: shared.clone(),
                 queues: Mutex::new(queues),
                 has_work: Condvar::new(),
             }),
@@ -187,7 +187,7 @@ impl Pipeline {
     /// Queues a group without blocking. An error gives the group back: the threads have ended early.
     pub(super) fn hand_over(&self, group: Group) -> Result<(), Box<Group>> {
         let mut queues = lock(&self.stages.queues);
-        if self.stages.around.progress.is_broken() {
+        if self.stages.shared.progress.is_broken() {
             return Err(Box::new(group));
         }
         queues.to_commit.push_back(group);
@@ -204,7 +204,7 @@ impl Pipeline {
         }
         let releaser = lock(&self.stages.queues).releaser.take();
         if let Some(mut releaser) = releaser
-            && !self.stages.around.progress.is_abandoned()
+            && !self.stages.shared.progress.is_abandoned()
             && releaser.write_sequence().is_err()
         {
             tracing::warn!("cannot update the store sequence file during shutdown");
@@ -228,15 +228,15 @@ struct BreakOnEarlyExit<'a>(&'a Stages);
 
 impl Drop for BreakOnEarlyExit<'_> {
     fn drop(&mut self) {
-        if std::thread::panicking() || self.0.around.progress.is_abandoned() {
+        if std::thread::panicking() || self.0.shared.progress.is_abandoned() {
             let mut queues = lock(&self.0.queues);
-            self.0.around.progress.broken.store(true, Ordering::Release);
+            self.0.shared.progress.broken.store(true, Ordering::Release);
             queues.to_commit.clear();
             queues.to_release.clear();
             self.0.has_work.notify_all();
             drop(queues);
             // The driver may be waiting for a commit that will never end.
-            self.0.around.mailbox.poke();
+            self.0.shared.mailbox.poke();
         }
     }
 }
@@ -247,7 +247,7 @@ impl Stages {
     fn run(&self) {
         let _exit = BreakOnEarlyExit(self);
         let mut queues = lock(&self.queues);
-        while !self.around.progress.is_broken() && !self.around.progress.is_abandoned() {
+        while !self.shared.progress.is_broken() && !self.shared.progress.is_abandoned() {
             let write_at = queues.releaser.as_ref().and_then(|it| it.write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
             let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());
@@ -265,7 +265,7 @@ impl Stages {
             {
                 queues.is_committing = true;
                 drop(queues);
-                let committed = commit(&self.around, group);
+                let committed = commit(&self.shared, group);
                 queues = lock(&self.queues);
                 queues.is_committing = false;
                 queues.to_release.push_back(committed);
@@ -294,53 +294,56 @@ impl Stages {
 }
 
 /// The commit stage: one batch and one sync.
-fn commit(around: &PipelineShared, mut group: Group) -> Committed {
-    let progress = &around.progress;
+fn commit(shared: &PipelineShared, mut group: Group) -> Committed {
+    let progress = &shared.progress;
     group.failed = progress.failure_of(group.life);
     if let Some(batch) = group.batch.take()
         && group.failed.is_none()
     {
-        group.failed = match make_durable(around, &mut group, &batch) {
+        group.failed = match make_durable(shared, &mut group, &batch) {
             Ok(()) => None,
-            Err(error) => Some(progress.fail(failure(&group, &error), &around.mailbox)),
+            Err(error) => Some(progress.fail(failure(&group, &error), &shared.mailbox)),
         };
     }
     if group.failed.is_none() {
         progress.durable.store(group.number, Ordering::Release);
     }
-    let has_tips = group.says.iter().any(|it| matches!(it, Output::Tip(_)));
-    let view = has_tips.then(|| snapshot(around));
+    let has_tips = group.outputs.iter().any(|it| matches!(it, Output::Tip(_)));
+    let view = has_tips.then(|| snapshot(shared));
     progress.committed.store(group.number, Ordering::Release);
-    around.mailbox.report_commit();
+    shared.mailbox.report_commit();
     (group, view)
 }
 
-fn snapshot(around: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
+fn snapshot(shared: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
     let failed = |it| Refusal::not_applied(Reason::StoreFailed, format!("{it}; try another node"));
-    around.store.snapshot().map(Arc::from).map_err(failed)
+    shared.store.snapshot().map(Arc::from).map_err(failed)
 }
 
 fn make_durable(
-    around: &PipelineShared,
+    shared: &PipelineShared,
     group: &mut Group,
     batch: &[Write],
 ) -> Result<(), StoreError> {
     let begun = Instant::now();
-    around.store.apply(batch)?;
-    if around.rules.broken(DiskMutant::TipBeforeSync) {
-        for say in group.says.extract_if(.., |it| matches!(it, Output::Tip(_))) {
-            if let Output::Tip(due) = say {
-                due.say(&snapshot(around));
+    shared.store.apply(batch)?;
+    if shared.rules.broken(DiskMutant::TipBeforeSync) {
+        for output in group
+            .outputs
+            .extract_if(.., |it| matches!(it, Output::Tip(_)))
+        {
+            if let Output::Tip(due) = output {
+                due.publish(&snapshot(shared));
             }
         }
     }
-    let at_times = around.rules.broken(DiskMutant::SyncSkippedAtTimes);
+    let at_times = shared.rules.broken(DiskMutant::SyncSkippedAtTimes);
     let fourth = group.number.is_multiple_of(4);
-    let skipped = around.rules.broken(DiskMutant::SyncSkipped) || (at_times && fourth);
+    let skipped = shared.rules.broken(DiskMutant::SyncSkipped) || (at_times && fourth);
     if !skipped {
-        around.store.sync()?;
+        shared.store.sync()?;
     }
-    around.observer.group(&GroupStats {
+    shared.observer.group(&GroupStats {
         events: group.events,
         writes: batch.len(),
         bytes: bytes_of(batch),
@@ -353,7 +356,7 @@ fn failure(group: &Group, error: &StoreError) -> Failure {
     let full = matches!(error, StoreError::Full { .. });
     Failure {
         life: group.life,
-        nothing_from: full.then_some(group.number),
+        unapplied_from: full.then_some(group.number),
         trouble: match full {
             true => DiskTrouble::Full,
             false => DiskTrouble::Failed,
@@ -364,7 +367,7 @@ fn failure(group: &Group, error: &StoreError) -> Failure {
 
 /// The release stage: sends the replies and messages that waited for a group.
 struct Releaser {
-    around: PipelineShared,
+    shared: PipelineShared,
     file: SequenceFile,
     /// The newest store sequence that is durable in the store.
     newest: u64,
@@ -390,39 +393,39 @@ impl Releaser {
     fn release(&mut self, (mut group, view): Committed) {
         let number = group.number;
         // The group may have become durable after an earlier one of its life had failed here.
-        let failed_before = || self.around.progress.failure_of(group.life);
+        let failed_before = || self.shared.progress.failure_of(group.life);
         group.failed = group.failed.take().or_else(failed_before);
         if group.failed.is_none() {
             self.newest = self.newest.max(group.sequence.unwrap_or(0));
-            if group.votes && !self.around.rules.broken(DiskMutant::SequenceNotSynced) {
+            if group.votes && !self.shared.rules.broken(DiskMutant::SequenceNotSynced) {
                 let written = self.write_sequence();
-                let around = &self.around;
+                let shared = &self.shared;
                 group.failed = written.err().map(|cause| {
                     let failure = Failure {
                         life: group.life,
-                        nothing_from: None,
+                        unapplied_from: None,
                         trouble: DiskTrouble::Failed,
                         cause,
                     };
-                    around.progress.fail(failure, &around.mailbox)
+                    shared.progress.fail(failure, &shared.mailbox)
                 });
             }
         }
         let mut to_self = Vec::new();
         match group.failed.take() {
-            None => self.say((group, view), &mut to_self),
+            None => self.send_outputs((group, view), &mut to_self),
             Some(failure) => {
-                let leaked = self.around.progress.leaked.load(Ordering::Acquire);
+                let leaked = self.shared.progress.leaked.load(Ordering::Acquire);
                 group.fail(&failure, leaked);
             }
         }
-        self.around
+        self.shared
             .progress
             .released
             .store(number, Ordering::Release);
         // Only now does the driver count the group as durable. An earlier step on these messages would wait for another group.
         for envelope in to_self {
-            self.around
+            self.shared
                 .mailbox
                 .put(Mail::Event(Event::Received(envelope)));
         }
@@ -436,28 +439,28 @@ impl Releaser {
         let begun = Instant::now();
         let written = self.file.write(self.newest);
         written.map_err(|error| Arc::from(error.to_string()))?;
-        let progress = &self.around.progress;
+        let progress = &self.shared.progress;
         progress.sequence.store(self.newest, Ordering::Release);
-        self.around.observer.sequence_synced(begun.elapsed());
+        self.shared.observer.sequence_synced(begun.elapsed());
         Ok(())
     }
 
-    fn say(&self, (group, view): Committed, to_self: &mut Vec<Envelope>) {
-        for say in group.says {
-            match say {
-                Output::Send { to, envelope } if to == self.around.node => to_self.push(envelope),
-                Output::Send { to, envelope } => self.around.outbound.send(to, envelope),
+    fn send_outputs(&self, (group, view): Committed, to_self: &mut Vec<Envelope>) {
+        for output in group.outputs {
+            match output {
+                Output::Send { to, envelope } if to == self.shared.node => to_self.push(envelope),
+                Output::Send { to, envelope } => self.shared.outbound.send(to, envelope),
                 Output::Reply { open, result } => open.answer(result),
                 Output::Tip(due) => {
                     if let Some(view) = &view {
-                        due.say(view);
+                        due.publish(view);
                     }
                 }
                 Output::Flushed(done) => {
                     // The task may have stopped waiting.
                     let _ = done.send(());
                 }
-                Output::Forget { from, to } => self.around.store.forget(Family::Log, from, to),
+                Output::Forget { from, to } => self.shared.store.forget(Family::Log, from, to),
             }
         }
     }

@@ -63,7 +63,7 @@ pub(super) enum Work {
         caller: Caller,
         id: OpId,
         request: Box<Request>,
-        answerer: ReplySender,
+        reply_to: ReplySender,
     },
     Message {
         envelope: Envelope,

@@ -210,11 +210,11 @@ impl Store for TestStore {
 
 /// Records the messages that the node has sent.
 #[derive(Default)]
-struct Said(watch::Sender<Vec<Envelope>>);
+struct SentMessages(watch::Sender<Vec<Envelope>>);
 
-impl Outbound for Said {
+impl Outbound for SentMessages {
     fn send(&self, _to: NodeId, envelope: Envelope) {
-        self.0.send_modify(|said| said.push(envelope));
+        self.0.send_modify(|sent| sent.push(envelope));
     }
 }
 
@@ -289,7 +289,7 @@ struct Fixture {
     dir: TempDir,
     starts: Arc<AtomicU64>,
     config: Config,
-    said: Arc<Said>,
+    sent: Arc<SentMessages>,
     rules: DiskRules,
     /// Whether the driver treats the store as slow, regardless of how long reads take.
     is_slow: bool,
@@ -309,7 +309,7 @@ impl Fixture {
             dir,
             starts: Arc::default(),
             config,
-            said: Arc::default(),
+            sent: Arc::default(),
             rules: DiskRules::default(),
             is_slow: false,
         }
@@ -338,7 +338,7 @@ impl Fixture {
             store: self.store.clone(),
             sequence: self.sequence(),
             next_start,
-            outbound: self.said.clone(),
+            outbound: self.sent.clone(),
             observer: self.seen.clone(),
         };
         start_with(parts, self.rules, Meter::fixed(self.is_slow)).unwrap()

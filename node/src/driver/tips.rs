@@ -107,7 +107,7 @@ pub(super) struct PendingTip {
 
 impl PendingTip {
     /// Publishes the timestamps, together with the snapshot that was taken after their group.
-    pub(super) fn say(self, view: &Result<Arc<dyn View>, Refusal>) {
+    pub(super) fn publish(self, view: &Result<Arc<dyn View>, Refusal>) {
         let tip = self.resolved.and_then(|resolved| {
             let view = view.clone()?;
             let at = self.at;

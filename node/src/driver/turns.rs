@@ -69,7 +69,7 @@ pub(super) struct Turns {
     config: Config,
     opened: Opened,
     next_start: NextStart,
-    around: PipelineShared,
+    shared: PipelineShared,
     pipeline: Pipeline,
     status: watch::Sender<Arc<Status>>,
     condition: watch::Sender<Condition>,
@@ -114,7 +114,7 @@ pub(super) struct Turns {
 impl Turns {
     pub(super) fn new(
         mut origin: ReplicaOrigin,
-        around: PipelineShared,
+        shared: PipelineShared,
         pipeline: Pipeline,
         prefetch: Prefetch,
         status: watch::Sender<Arc<Status>>,
@@ -126,7 +126,7 @@ impl Turns {
             config: origin.config,
             opened: origin.opened,
             next_start: origin.next_start,
-            around,
+            shared,
             pipeline,
             status,
             condition,
@@ -166,10 +166,10 @@ impl Turns {
             } else {
                 EVENTS_PER_TURN
             };
-            self.around
+            self.shared
                 .mailbox
                 .take(&mut mail, room, Some(self.patience()));
-            let progress = &self.around.progress;
+            let progress = &self.shared.progress;
             let durable = progress.durable.load(Ordering::Acquire);
             // A vote also needs the sequence file, so writes stay pending until their group is released.
             let released = progress.released.load(Ordering::Acquire);
@@ -219,12 +219,12 @@ impl Turns {
                 caller,
                 id,
                 request,
-                answerer,
+                reply_to,
             } => self.admit(Work::Request {
                 caller,
                 id,
                 request,
-                answerer,
+                reply_to,
             }),
             Mail::Received { envelope, room } => self.admit(Work::Message { envelope, room }),
             Mail::Event(Event::Received(envelope)) => {
@@ -266,9 +266,9 @@ impl Turns {
             Work::Request {
                 id,
                 request,
-                answerer,
+                reply_to,
                 ..
-            } => self.on_request(id, *request, answerer),
+            } => self.on_request(id, *request, reply_to),
             Work::Message { envelope, room } => {
                 self.freed_room += room as usize;
                 self.step_unless_failed(Event::Received(envelope));
@@ -290,8 +290,8 @@ impl Turns {
             self.execute(work);
             self.prefetch.stepped();
         }
-        while let Some(Work::Request { answerer, .. }) = self.prefetch.next_expired() {
-            let _ = answerer.send(Err(Refusal::not_applied(
+        while let Some(Work::Request { reply_to, .. }) = self.prefetch.next_expired() {
+            let _ = reply_to.send(Err(Refusal::not_applied(
                 Reason::DeadlineExceeded,
                 "the deadline passed while this node was reading from its disk, before anything was written; it is safe \
                  to retry",
@@ -307,23 +307,23 @@ impl Turns {
         {
             // The status is published at the end of this turn, before the group is handed over.
             self.publish_at = Duration::ZERO;
-            self.open.says.push(Output::Flushed(done));
+            self.open.outputs.push(Output::Flushed(done));
         }
     }
 
     /// Returns this turn's capacity to the mailbox, and reports its reads.
     fn report(&mut self) {
         let room = std::mem::take(&mut self.freed_room);
-        self.around.mailbox.free_room(room);
+        self.shared.mailbox.free_room(room);
         let reads = self.prefetch.take_stats();
         if reads != ReadStats::default() {
-            self.around.observer.reads(&reads);
+            self.shared.observer.reads(&reads);
         }
     }
 
-    fn on_request(&mut self, id: OpId, request: Request, answerer: ReplySender) {
+    fn on_request(&mut self, id: OpId, request: Request, reply_to: ReplySender) {
         let open = OpenRequest {
-            answerer,
+            reply_to,
             group: self.open.number,
             read: request.command.is_read(),
         };
@@ -378,7 +378,7 @@ impl Turns {
         };
         let at = now();
         let (touched, unread) = {
-            let view = self.prefetch.view(&*self.around.store);
+            let view = self.prefetch.view(&*self.shared.store);
             let overlay = Overlay::new(&view, &self.pending);
             let (effects, tasks) = (&mut self.effects, &mut self.tasks);
             match input {
@@ -415,8 +415,8 @@ impl Turns {
                 Effect::Send { to, envelope } => self.send(free, to, envelope),
                 Effect::Reply { id, result, waits } => {
                     let at_once = (!waits && !touched)
-                        || (free && self.nothing_under_way())
-                        || self.around.rules.broken(DiskMutant::RepliedBeforeSync);
+                        || (free && self.nothing_in_flight())
+                        || self.shared.rules.broken(DiskMutant::RepliedBeforeSync);
                     self.reply(at_once, id, result);
                 }
                 Effect::Dispensable {
@@ -445,7 +445,7 @@ impl Turns {
     }
 
     fn send(&mut self, free: bool, to: NodeId, envelope: Envelope) {
-        let progress = &self.around.progress;
+        let progress = &self.shared.progress;
         // A relayed message does not depend on this node's pending writes.
         let free = free || matches!(envelope.message, Message::Relayed(_));
         let at_once = free
@@ -453,25 +453,25 @@ impl Turns {
                 Claim::Nothing => true,
                 Claim::Clock => !self.pending.holds(Family::Meta, layout::CLOCK),
                 Claim::Stored => {
-                    self.nothing_under_way() || self.around.rules.broken(DiskMutant::ClaimsIgnored)
+                    self.nothing_in_flight() || self.shared.rules.broken(DiskMutant::ClaimsIgnored)
                 }
                 Claim::Vote => {
                     let in_file = progress.sequence.load(Ordering::Acquire);
-                    self.nothing_under_way() && in_file >= envelope.store_sequence
+                    self.nothing_in_flight() && in_file >= envelope.store_sequence
                 }
             };
         // The sequence file is never ahead of the synced store.
         let at_once =
             at_once || envelope.may_leave_early(progress.sequence.load(Ordering::Acquire));
-        if !at_once && !self.around.rules.broken(DiskMutant::SentBeforeSync) {
+        if !at_once && !self.shared.rules.broken(DiskMutant::SentBeforeSync) {
             self.open.send(to, envelope);
-        } else if to == self.around.node {
+        } else if to == self.shared.node {
             self.to_self.push_back(envelope);
         } else {
             if carries_writes(&envelope.message) {
                 progress.leaked.store(self.open.number, Ordering::Release);
             }
-            self.around.outbound.send(to, envelope);
+            self.shared.outbound.send(to, envelope);
         }
     }
 
@@ -486,15 +486,15 @@ impl Turns {
     }
 
     fn note(&mut self, note: Note) {
-        self.around.observer.note(note);
+        self.shared.observer.note(note);
         if matches!(note, Note::VotesAgain | Note::DataLost | Note::Configured) {
             self.publish_at = Duration::ZERO;
         }
     }
 
     /// Whether the writes of all steps so far are durable, and their messages and replies have been sent.
-    fn nothing_under_way(&self) -> bool {
-        self.open.is_empty() && self.around.progress.has_completed_before(&self.open)
+    fn nothing_in_flight(&self) -> bool {
+        self.open.is_empty() && self.shared.progress.has_completed_before(&self.open)
     }
 
     /// Whether the pipeline takes the open group now: when the disk is idle, and a full group also during the previous sync. If not,
@@ -504,15 +504,15 @@ impl Turns {
             true => GROUPS_IN_FLIGHT_MAX as u64,
             false => 1,
         };
-        let committed = &self.around.progress.committed;
+        let committed = &self.shared.progress.committed;
         let has_room = || self.open.number - 1 - committed.load(Ordering::Acquire) < room;
         // A broken pipeline rejects the group, which shuts the node down.
-        if has_room() || self.around.progress.is_broken() {
+        if has_room() || self.shared.progress.is_broken() {
             return true;
         }
         let may_have_tips = !self.listeners.is_empty() || self.is_listening;
         if !self.open.is_empty() || may_have_tips {
-            self.around.mailbox.await_commit();
+            self.shared.mailbox.await_commit();
         }
         has_room()
     }
@@ -531,7 +531,7 @@ impl Turns {
             tracing::error!("a commit thread exited unexpectedly; shutting down the node");
             let failure = Failure {
                 life: group.life,
-                nothing_from: None,
+                unapplied_from: None,
                 trouble: DiskTrouble::Failed,
                 cause: "a commit thread exited unexpectedly".into(),
             };
@@ -565,7 +565,7 @@ impl Turns {
         } else if let Some(replica) = &self.replica {
             let due = self.listeners.due(replica, now()).into_iter();
             self.open
-                .says
+                .outputs
                 .extend(due.map(|it| Output::Tip(Box::new(it))));
         }
     }
@@ -588,7 +588,7 @@ impl Turns {
         self.publish_at = at.monotonic + STATUS_INTERVAL;
         if let Some(replica) = &self.replica {
             let unrecoverable = replica.unrecoverable_shards();
-            *crate::lock::lock(&self.around.progress.unrecoverable) = unrecoverable;
+            *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();
             self.status.send_replace(Arc::new(status));
@@ -597,18 +597,18 @@ impl Turns {
 
     /// Rejects all open requests, and waits until all remaining groups are durable and released.
     fn finish(mut self) {
-        for answerer in self.around.mailbox.close() {
-            let _ = answerer.send(Err(stopping(Applied::No)));
+        for reply_to in self.shared.mailbox.close() {
+            let _ = reply_to.send(Err(stopping(Applied::No)));
         }
         for (.., open) in std::mem::take(&mut self.deferred) {
             open.answer(Err(stopping(Applied::No)));
         }
         for work in self.prefetch.clear() {
-            if let Work::Request { answerer, .. } = work {
-                let _ = answerer.send(Err(stopping(Applied::No)));
+            if let Work::Request { reply_to, .. } = work {
+                let _ = reply_to.send(Err(stopping(Applied::No)));
             }
         }
-        if self.around.progress.abandoned.load(Ordering::Acquire) {
+        if self.shared.progress.abandoned.load(Ordering::Acquire) {
             drop(self.open);
         } else {
             for (_, open) in std::mem::take(&mut self.waiting) {
@@ -638,7 +638,7 @@ impl Turns {
         if failure.life != self.open.life || self.failure.is_some() {
             return;
         }
-        let leaked = self.around.progress.leaked.load(Ordering::Acquire);
+        let leaked = self.shared.progress.leaked.load(Ordering::Acquire);
         let next = Group::new(self.open.number, self.open.life + 1);
         std::mem::replace(&mut self.open, next).fail(&failure, leaked);
         for (_, open) in std::mem::take(&mut self.waiting) {
@@ -671,7 +671,7 @@ impl Turns {
     fn unreadable(&self, error: &StoreError) -> Failure {
         Failure {
             life: self.open.life,
-            nothing_from: Some(self.open.number),
+            unapplied_from: Some(self.open.number),
             trouble: match error.may_pass() {
                 true => DiskTrouble::Short,
                 false => DiskTrouble::Failed,
@@ -703,7 +703,7 @@ impl Turns {
                 );
             }
         }
-        self.around.observer.condition(&condition);
+        self.shared.observer.condition(&condition);
         self.condition.send_replace(condition);
         self.publish_at = Duration::ZERO;
     }
@@ -746,7 +746,7 @@ impl Turns {
             return Err(failure.refusal(Applied::No));
         };
         let context = request.context.clone();
-        let overlay = Overlay::new(&*self.around.store, &self.pending);
+        let overlay = Overlay::new(&*self.shared.store, &self.pending);
         let event = Event::Request { id, request };
         replica.step(now(), event, &overlay, &mut self.effects);
         let unread = overlay.take_failure().is_some();
@@ -772,7 +772,7 @@ impl Turns {
             return;
         };
         // Wait for the pipeline to drain, because it may still change the store.
-        let released = self.around.progress.released.load(Ordering::Acquire);
+        let released = self.shared.progress.released.load(Ordering::Acquire);
         if released + 1 != self.open.number {
             return;
         }
@@ -796,7 +796,7 @@ impl Turns {
 
     /// Opens a replica from the store. The error is `true` if a later attempt may succeed.
     fn reopen(&self) -> Result<Replica, bool> {
-        let overlay = Overlay::new(&*self.around.store, &self.pending);
+        let overlay = Overlay::new(&*self.shared.store, &self.pending);
         let config = self.config.clone();
         let opened = Replica::open(config, self.opened, rand::random(), now(), &overlay);
         opened.map_err(|error| {
@@ -808,7 +808,7 @@ impl Turns {
     /// Tests whether the store accepts writes again. It must have space for a full group, or the next large group would end the new
     /// life immediately.
     fn probe(&self) -> Result<(), StoreError> {
-        let store = &self.around.store;
+        let store = &self.shared.store;
         store.room_for(GROUP_BYTES_MAX as u64)?;
         store.apply(&[Write {
             family: Family::Meta,
@@ -850,7 +850,7 @@ impl Turns {
         let cause: Arc<str> = cause.into();
         self.set_condition(Condition::DiskFailed(Arc::clone(&cause)));
         self.failure = self.failure.take().map(|failure| Failure {
-            nothing_from: None,
+            unapplied_from: None,
             trouble: DiskTrouble::Failed,
             cause,
             ..failure

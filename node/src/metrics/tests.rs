@@ -147,20 +147,20 @@ fn counts_carry_their_labels() {
 fn disk_silence_is_measured_only_while_a_link_is_up() {
     let begun = Instant::now();
     let after = |s| begun + Duration::from_secs(s);
-    let mut owed = DiskWaitTimer {
+    let mut disk_timer = DiskWaitTimer {
         links: BTreeSet::new(),
         since: begun,
     };
-    owed.link(NodeId(1), false, begun);
-    assert_eq!(owed.silent_for(after(9)), Duration::ZERO);
-    owed.link(NodeId(1), true, after(10));
-    owed.link(NodeId(2), true, after(12));
-    assert_eq!(owed.silent_for(after(14)), Duration::from_secs(4));
-    owed.since = after(14);
-    owed.link(NodeId(1), false, after(15));
-    assert_eq!(owed.silent_for(after(16)), Duration::from_secs(2));
-    owed.link(NodeId(2), false, after(16));
-    assert_eq!(owed.silent_for(after(99)), Duration::ZERO);
+    disk_timer.link(NodeId(1), false, begun);
+    assert_eq!(disk_timer.silent_for(after(9)), Duration::ZERO);
+    disk_timer.link(NodeId(1), true, after(10));
+    disk_timer.link(NodeId(2), true, after(12));
+    assert_eq!(disk_timer.silent_for(after(14)), Duration::from_secs(4));
+    disk_timer.since = after(14);
+    disk_timer.link(NodeId(1), false, after(15));
+    assert_eq!(disk_timer.silent_for(after(16)), Duration::from_secs(2));
+    disk_timer.link(NodeId(2), false, after(16));
+    assert_eq!(disk_timer.silent_for(after(99)), Duration::ZERO);
 }
 
 struct Sick;

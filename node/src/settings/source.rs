@@ -182,7 +182,7 @@ impl Partial {
         let switch = |on: bool| (if on { "on" } else { "off" }).to_owned();
         take("traces", file.traces);
         take("reflection", file.reflection.map(switch));
-        let dial = file.dial.map(|dial| one_text(&dial, &lines)).transpose()?;
+        let dial = file.dial.map(|dial| dial_text(&dial, &lines)).transpose()?;
         take("dial", dial);
         take("join", file.join.map(plain));
         take("region", file.region);
@@ -297,7 +297,7 @@ fn plain(value: toml::Value) -> String {
 }
 
 /// Formats the `dial` table as the argument of a flag.
-fn one_text(dial: &BTreeMap<String, String>, lines: &Lines) -> Result<String, Problem> {
+fn dial_text(dial: &BTreeMap<String, String>, lines: &Lines) -> Result<String, Problem> {
     let mut pairs = Vec::new();
     for (name, address) in dial {
         if name.contains(['=', ',']) || address.contains(',') {

@@ -146,11 +146,11 @@ impl TopologySettings {
 
     /// Validates the topology, and returns all problems.
     pub fn problems(&self) -> Vec<Problem> {
-        self.problems_beside(&BTreeSet::new())
+        self.problems_with_witnesses(&BTreeSet::new())
     }
 
     /// Like `problems`, but these regions are witnesses, which may have fewer nodes than the replication factor.
-    pub(super) fn problems_beside(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
+    pub(super) fn problems_with_witnesses(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(name_problem("cluster_id", &self.cluster_id));
         if self.epoch == 0 {

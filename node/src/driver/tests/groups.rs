@@ -119,7 +119,7 @@ fn a_failed_group_does_not_count_as_completed() {
         fixture.store.set(disk);
         let around = shared(
             &fixture,
-            fixture.said.clone(),
+            fixture.sent.clone(),
             Arc::new(PanicsOnCommit(false)),
         );
         let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
@@ -156,12 +156,12 @@ fn a_panic_in_a_commit_marks_the_pipeline_as_broken() {
     let fixture = Fixture::new();
     let around = shared(
         &fixture,
-        fixture.said.clone(),
+        fixture.sent.clone(),
         Arc::new(PanicsOnCommit(true)),
     );
     let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
     pipeline.hand_over(numbered_group(1)).unwrap();
     pipeline.finish();
     assert!(around.progress.is_broken());
-    assert_eq!(fixture.said.count("start_ask"), 0);
+    assert_eq!(fixture.sent.count("start_ask"), 0);
 }

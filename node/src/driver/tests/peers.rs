@@ -90,7 +90,7 @@ pub(super) fn pushed(seq: u64) -> Envelope {
     }))
 }
 
-impl Said {
+impl SentMessages {
     /// The number of sent messages of a kind.
     pub(super) fn count(&self, kind: &str) -> usize {
         count(&self.0.borrow(), kind)
@@ -98,8 +98,8 @@ impl Said {
 
     /// Waits until a message of a kind has left.
     pub(super) async fn wait_for(&self, kind: &str) {
-        let mut said = self.0.subscribe();
-        let left = said.wait_for(|said| count(said, kind) > 0);
+        let mut sent = self.0.subscribe();
+        let left = sent.wait_for(|sent| count(sent, kind) > 0);
         // The timeout is generous, and exists only so that a failing test ends.
         let left = tokio::time::timeout(Duration::from_secs(60), left)
             .await
@@ -109,14 +109,14 @@ impl Said {
 
     /// Waits briefly until more than `limit` messages of a kind have left, and returns whether they have.
     async fn exceeds_soon(&self, kind: &str, limit: usize) -> bool {
-        let mut said = self.0.subscribe();
-        let mut left = Box::pin(said.wait_for(|said| count(said, kind) > limit));
+        let mut sent = self.0.subscribe();
+        let mut left = Box::pin(sent.wait_for(|sent| count(sent, kind) > limit));
         !is_waiting(&mut left).await
     }
 }
 
-fn count(said: &[Envelope], kind: &str) -> usize {
-    said.iter().filter(|e| e.message.name() == kind).count()
+fn count(sent: &[Envelope], kind: &str) -> usize {
+    sent.iter().filter(|e| e.message.name() == kind).count()
 }
 
 /// Waits until the replica has applied this many log entries, which may not be durable yet.
@@ -133,7 +133,7 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
     let driver = fixture.start();
     let handle = driver.handle();
     handle.link_up(PEER);
-    fixture.said.wait_for("start_ask").await;
+    fixture.sent.wait_for("start_ask").await;
     fixture.store.set(Disk::Hangs);
     let entry = pushed(1);
     for _ in 0..3 {
@@ -142,11 +142,11 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
     applied(&handle, 1).await;
     // A pull claims nothing, so it does not wait for the disk. It proves that the earlier messages were stepped.
     handle.received(pushed(9), 0).await;
-    fixture.said.wait_for("pull").await;
-    assert_eq!(fixture.said.count("acknowledge"), 0, "before the sync");
+    fixture.sent.wait_for("pull").await;
+    assert_eq!(fixture.sent.count("acknowledge"), 0, "before the sync");
 
     fixture.store.set(Disk::Works);
-    fixture.said.wait_for("acknowledge").await;
+    fixture.sent.wait_for("acknowledge").await;
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     let driver = fixture.start();
     let handle = driver.handle();
     handle.link_up(PEER);
-    fixture.said.wait_for("heartbeat").await;
+    fixture.sent.wait_for("heartbeat").await;
     // The node pushes no entries until the other replica has confirmed its store.
     let answer = Message::StartAnswer {
         seen: 0,
@@ -173,10 +173,10 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
         handle.received(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(fixture.said.count("append"), 0, "before the sync");
+    assert_eq!(fixture.sent.count("append"), 0, "before the sync");
 
     fixture.store.set(Disk::Works);
-    fixture.said.wait_for("append").await;
+    fixture.sent.wait_for("append").await;
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried
     let handle = driver.handle();
     // A peer's first message causes writes. Let them become durable before the disk hangs.
     handle.received(from_peer(Message::StartAsk), 0).await;
-    fixture.said.wait_for("start_answer").await;
+    fixture.sent.wait_for("start_answer").await;
     fixture.store.set(Disk::Hangs);
     let command = Command::Put(row("forwarded"), Bytes::from_static(b"value"));
     let mut asked = request(command, Level::Eventual);
@@ -207,13 +207,13 @@ async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried
     }
     applied(&handle, 1).await;
     handle.received(pushed(9), 0).await;
-    fixture.said.wait_for("pull").await;
-    assert_eq!(fixture.said.count("forwarded"), 0, "before the sync");
+    fixture.sent.wait_for("pull").await;
+    assert_eq!(fixture.sent.count("forwarded"), 0, "before the sync");
 
     fixture.store.set(Disk::Works);
-    fixture.said.wait_for("forwarded").await;
-    let said = fixture.said.0.borrow().clone();
-    for envelope in said {
+    fixture.sent.wait_for("forwarded").await;
+    let sent = fixture.sent.0.borrow().clone();
+    for envelope in sent {
         if let Message::Forwarded { result, .. } = envelope.message {
             assert!(matches!(result.unwrap().answer, Answer::Written { .. }));
         }
@@ -236,7 +236,7 @@ async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
     handle.received(from_peer(forward), 0).await;
     assert!(handle.flush().await);
     let refusal = fixture
-        .said
+        .sent
         .0
         .borrow()
         .iter()
@@ -261,7 +261,7 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
     let handle = driver.handle();
     handle.format(FORMAT_3);
     handle.link_up(PEER);
-    fixture.said.wait_for("start_ask").await;
+    fixture.sent.wait_for("start_ask").await;
     let answer = Message::StartAnswer {
         seen: 0,
         seen_start: 1,
@@ -296,16 +296,16 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
         fixture.store.set(Disk::Hangs);
         handle.received(from_peer(prepare), 0).await;
         handle.received(from_peer(accept), 0).await;
-        let left_early = fixture.said.exceeds_soon("promised", round).await;
+        let left_early = fixture.sent.exceeds_soon("promised", round).await;
         let accepted_early = match left_early {
-            true => fixture.said.exceeds_soon("accepted", round).await,
+            true => fixture.sent.exceeds_soon("accepted", round).await,
             // A second wait could let the clock pass its bound again before the next round.
-            false => fixture.said.count("accepted") > round,
+            false => fixture.sent.count("accepted") > round,
         };
         fixture.store.set(Disk::Works);
         assert!(!accepted_early, "before the sync");
         assert!(handle.flush().await);
-        assert_eq!(fixture.said.count("accepted"), round + 1);
+        assert_eq!(fixture.sent.count("accepted"), round + 1);
         if left_early {
             return;
         }

@@ -353,7 +353,7 @@ async fn a_vote_overtakes_log_entries_which_keep_their_order() {
     let driver = fixture.start();
     let handle = driver.handle();
     handle.link_up(PEER);
-    fixture.said.wait_for("heartbeat").await;
+    fixture.sent.wait_for("heartbeat").await;
     let answer = Message::StartAnswer {
         seen: 0,
         seen_start: 1,
@@ -375,7 +375,7 @@ async fn a_vote_overtakes_log_entries_which_keep_their_order() {
         have: Ballot::ZERO,
     };
     handle.received(from_peer(read), 0).await;
-    fixture.said.wait_for("read_answer").await;
+    fixture.sent.wait_for("read_answer").await;
     let flushed = begin(handle.flush());
     gate.holds(1).await;
     gate.open();
@@ -400,9 +400,9 @@ async fn a_pull_is_read_on_the_pool_even_if_the_store_is_fast() {
     handle.received(from_peer(pull), 0).await;
     gate.holds(1).await;
     handle.received(from_peer(Message::StartAsk), 0).await;
-    fixture.said.wait_for("start_answer").await;
+    fixture.sent.wait_for("start_answer").await;
     gate.open();
-    fixture.said.wait_for("entries").await;
+    fixture.sent.wait_for("entries").await;
 }
 
 #[tokio::test]
@@ -435,7 +435,7 @@ async fn a_forwarded_request_is_answered_however_many_arrive_while_it_waits() {
     tokio::time::timeout(PATIENCE, all_arrived).await.unwrap();
     gate.open();
     assert!(handle.flush().await);
-    assert_eq!(fixture.said.count("forwarded"), FORWARDS);
+    assert_eq!(fixture.sent.count("forwarded"), FORWARDS);
 }
 
 #[test]
@@ -468,7 +468,7 @@ fn loading_pauses_at_its_limit_while_the_driver_cannot_step() {
             caller: Caller::NODE,
             id: OpId(number),
             request: Box::new(request(Command::Get(cold), Level::Eventual)),
-            answerer: oneshot::channel().0,
+            reply_to: oneshot::channel().0,
         };
         assert!(loader.admit(work, &replica, &pending).is_none());
     }

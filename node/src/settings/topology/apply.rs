@@ -37,7 +37,7 @@ impl TopologySpec {
     /// The differences between this configuration and a file, ignoring the file's order and epoch.
     pub fn drift_of(&self, file: &TopologySpec) -> Vec<Change> {
         let mut changes = self.changes_to(&file.in_order_of(self));
-        changes.retain(|it| !it.is_of_order());
+        changes.retain(|it| !it.is_reordering());
         changes
     }
 
@@ -85,7 +85,7 @@ impl TopologySpec {
         let moved =
             Moves::default().followed_by((old.topology(), new.topology()), &BTreeSet::new(), 1);
         moved.map_err(|it| ChangeRefused::of_move(it, &new))?;
-        keeps_borders(&old, &new)?;
+        check_restricted_regions(&old, &new)?;
         let mut both = old.keyspaces().iter().zip(new.keyspaces());
         if let Some((it, _)) = both.find(|(old, new)| old.restricted && !new.restricted) {
             return Err(ChangeRefused(format!(
@@ -156,7 +156,7 @@ impl Names {
             .followed_by(&next, dropped, reuse)
             .map_err(|it| ChangeRefused(it.to_string()))?;
         // This also covers keyspaces that are dropped or restored.
-        keeps_borders(self, &next)?;
+        check_restricted_regions(self, &next)?;
         check_ttls(self, &next, reuse.is_supported)?;
         if next.keyspaces().len() > KEYSPACES_MAX {
             return Err(ChangeRefused(format!(
@@ -219,7 +219,7 @@ impl ChangeRefused {
 }
 
 /// Rejects a change of a restricted keyspace's regions. Its data cannot leave those regions, so the rebalancing would never end.
-fn keeps_borders(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
+fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
     let established = old.under_way().map_or(old.topology(), |it| &it.from);
     let numbered = (0..).map(KeyspaceId).zip(new.keyspaces());
     for (id, it) in numbered.skip(old.keyspaces().len()) {

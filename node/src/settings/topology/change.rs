@@ -43,10 +43,14 @@ type Fields = Vec<(&'static str, Option<String>)>;
 impl TopologySpec {
     /// Returns all differences between this topology and `next`.
     pub fn changes_to(&self, next: &TopologySpec) -> Vec<Change> {
-        let mut changes: Vec<Change> = of_fields("", &self.head(), &next.head()).collect();
-        changes.extend(of_things("regions", &self.regions(), &next.regions()));
-        changes.extend(of_things("nodes", &self.nodes(), &next.nodes()));
-        changes.extend(of_things("keyspaces", &self.keyspaces(), &next.keyspaces()));
+        let mut changes: Vec<Change> = field_changes("", &self.head(), &next.head()).collect();
+        changes.extend(entry_changes("regions", &self.regions(), &next.regions()));
+        changes.extend(entry_changes("nodes", &self.nodes(), &next.nodes()));
+        changes.extend(entry_changes(
+            "keyspaces",
+            &self.keyspaces(),
+            &next.keyspaces(),
+        ));
         changes
     }
 
@@ -141,7 +145,7 @@ fn change(path: String, from: Option<String>, to: Option<String>) -> Option<Chan
     (from != to).then_some(Change { path, from, to })
 }
 
-fn of_fields(parent: &str, old: &Fields, new: &Fields) -> impl Iterator<Item = Change> {
+fn field_changes(parent: &str, old: &Fields, new: &Fields) -> impl Iterator<Item = Change> {
     old.iter()
         .zip(new)
         .filter_map(move |((name, from), (_, to))| {
@@ -149,7 +153,7 @@ fn of_fields(parent: &str, old: &Fields, new: &Fields) -> impl Iterator<Item = C
         })
 }
 
-fn of_things(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> Vec<Change> {
+fn entry_changes(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> Vec<Change> {
     let mut both = BTreeMap::<&str, [Option<&Fields>; 2]>::new();
     for (side, things) in [old, new].into_iter().enumerate() {
         for (name, fields) in things {
@@ -160,7 +164,7 @@ fn of_things(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> Vec<
     for (name, sides) in &both {
         match sides {
             [Some(old), Some(new)] => {
-                changes.extend(of_fields(&format!("{kind}.{name}."), old, new))
+                changes.extend(field_changes(&format!("{kind}.{name}."), old, new))
             }
             [old, new] => changes.extend(change(
                 format!("{kind}.{name}"),
@@ -196,7 +200,7 @@ impl Change {
     }
 
     /// Whether the only difference is an entry's position in the file.
-    pub(super) fn is_of_order(&self) -> bool {
+    pub(super) fn is_reordering(&self) -> bool {
         self.path.ends_with(".position") && self.from.is_some() && self.to.is_some()
     }
 

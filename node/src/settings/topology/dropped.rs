@@ -129,7 +129,7 @@ impl Dropped {
                         .unwrap_or_default();
                     let mut parts = next.protections.values();
                     let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
-                    may_return(settings, &protection, named, &wanted, gets_parts)?;
+                    check_restorable(settings, &protection, named, &wanted, gets_parts)?;
                 }
                 (None, Some(_)) => {}
             }
@@ -138,7 +138,7 @@ impl Dropped {
         purge
             .iter()
             .try_for_each(|name| dropped.purge(name, next))?;
-        dropped.must_lie_somewhere(next)?;
+        dropped.check_has_regions(next)?;
         Ok(dropped)
     }
 
@@ -156,7 +156,7 @@ impl Dropped {
         Ok(())
     }
 
-    fn must_lie_somewhere(&self, named: &TopologySpec) -> Result<(), ChangeRefused> {
+    fn check_has_regions(&self, named: &TopologySpec) -> Result<(), ChangeRefused> {
         let all = self.among(named).topology.keyspaces;
         let is_nowhere = |name: &&str| {
             all.iter()
@@ -174,7 +174,7 @@ impl Dropped {
 
 /// A keyspace can be restored only with settings that fit its rows and protect them as well as before. A new part would hide some
 /// rows.
-fn may_return(
+fn check_restorable(
     was: &KeyspaceSettings,
     protected: &Protection,
     is: &KeyspaceSettings,

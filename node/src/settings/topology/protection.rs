@@ -113,7 +113,7 @@ fn of_part(
     }
     if let Some(field) = all
         .get(name)
-        .and_then(|theirs| laxer(part, own, whole, theirs))
+        .and_then(|theirs| weaker_setting(part, own, whole, theirs))
     {
         return Some((
             field,
@@ -136,7 +136,7 @@ fn of_part(
 }
 
 /// The setting, if any, that would let a part escape the erasure or residency guarantees of its parent.
-fn laxer(
+fn weaker_setting(
     part: &KeyspaceSettings,
     own: &Protection,
     whole: &KeyspaceSettings,

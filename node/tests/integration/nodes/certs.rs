@@ -40,11 +40,11 @@ const ADMIN_SERVICE: &str = "hansa.v1.Admin";
 /// certificate for another cluster.
 const STRANGERS: [&str; 3] = ["nobody", "elsewhere", "node-elsewhere"];
 /// Certificates that fail the TLS handshake.
-const UNBELIEVED: [&str; 2] = ["ended", "other-authority"];
+const UNTRUSTED: [&str; 2] = ["ended", "other-authority"];
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// The age of all certificates, in days.
-const BEGAN_BEFORE: u32 = 10;
+const AGE_DAYS: u32 = 10;
 
 /// A certificate authority with its own directory.
 struct Authority {
@@ -103,9 +103,9 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
         ];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let began = date_time_ymd(1970, 1, 1) + now - BEGAN_BEFORE * DAY;
+        let began = date_time_ymd(1970, 1, 1) + now - AGE_DAYS * DAY;
         params.not_before = began;
-        params.not_after = began + (BEGAN_BEFORE.saturating_add_signed(days)) * DAY;
+        params.not_after = began + (AGE_DAYS.saturating_add_signed(days)) * DAY;
         let certificate = params.signed_by(key, &self.issuer).unwrap();
         let place = |ending| self.path().join(format!("{file}.{ending}"));
         fs::write(place("key"), key.serialize_pem()).unwrap();
@@ -248,7 +248,7 @@ async fn every_call_is_rejected_without_a_certificate_of_the_cluster() {
     let other = Authority::new();
     other.make("other-authority", Kind::User, "ada", CLUSTER, 30);
     fs::copy(authority.path().join("ca.crt"), other.path().join("ca.crt")).unwrap();
-    for shown in UNBELIEVED {
+    for shown in UNTRUSTED {
         let folder = if shown == "ended" { &authority } else { &other };
         // In TLS 1.3, a client learns that its certificate was rejected only after its side of the
         // handshake.

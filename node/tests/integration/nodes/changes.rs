@@ -73,7 +73,7 @@ async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() 
     let mut cluster = with_shared_region(4);
     let (mut first, mut doomed) = (cluster.client(0).await, cluster.client(2).await);
     doomed.put_when_there_is_a_quorum("before", "value").await;
-    first.get_when_it_came("before", "value").await;
+    first.wait_for_value("before", "value").await;
     for node in 0..4 {
         until_metric(&cluster, node, "hansa_notes_total", "\"configured\"", 1).await;
     }

@@ -39,7 +39,7 @@ async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     }
     let mut away = cluster.client(2).await;
     for key in 0..KEYS {
-        away.get_when_it_came(&format!("key {key}"), &value).await;
+        away.wait_for_value(&format!("key {key}"), &value).await;
     }
     let loaded = received(&cluster).await;
     assert!(
@@ -56,7 +56,7 @@ async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     let mut back = cluster.client(2).await;
     for key in 0..CHANGED {
         let key = format!("key {}", key * KEYS / CHANGED);
-        back.get_when_it_came(&key, "changed").await;
+        back.wait_for_value(&key, "changed").await;
     }
     let received = received(&cluster).await;
     assert!(

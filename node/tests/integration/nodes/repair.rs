@@ -59,7 +59,7 @@ async fn repair_finds_and_restores_a_lost_row() {
     client.put_when_there_is_a_quorum("kept", "1").await;
     client.put("lost", "2", Level::Strong).await.unwrap();
     let mut other = cluster.client(2).await;
-    other.get_when_it_came("lost", "2").await;
+    other.wait_for_value("lost", "2").await;
     cluster.stop(2).await;
     let path = cluster.store_path(2);
     let lose = move || {
@@ -71,7 +71,7 @@ async fn repair_finds_and_restores_a_lost_row() {
     tokio::task::spawn_blocking(lose).await.unwrap();
     cluster.restart(2).await;
     let mut other = cluster.client(2).await;
-    other.get_when_it_came("kept", "1").await;
+    other.wait_for_value("kept", "1").await;
     let nothing = other.get("lost", Level::Eventual, &[]).await.unwrap();
     assert_eq!(nothing, None);
 
@@ -87,7 +87,7 @@ async fn repair_finds_and_restores_a_lost_row() {
     assert_eq!(nothing, None, "it was only to be compared");
 
     compared(&mut client, RepairStart::Mend).await;
-    other.get_when_it_came("lost", "2").await;
+    other.wait_for_value("lost", "2").await;
     let equal = compared(&mut other, RepairStart::Compare).await;
     assert!(
         equal.pairs.iter().all(|pair| pair.rows_differing == 0),

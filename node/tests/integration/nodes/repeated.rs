@@ -222,7 +222,7 @@ async fn sent_again(way: Way) {
     cluster
         .client(1)
         .await
-        .get_when_it_came("last", "before")
+        .wait_for_value("last", "before")
         .await;
     for (write, _) in writes(named) {
         match there.ask(write).await {
@@ -249,7 +249,7 @@ async fn sent_again(way: Way) {
     cluster
         .client(1)
         .await
-        .get_when_it_came("last", "after")
+        .wait_for_value("last", "after")
         .await;
     for node in [0, 1] {
         assert_eq!(shown(&cluster, node).await, ONCE, "{way:?}");

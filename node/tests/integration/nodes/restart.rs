@@ -53,7 +53,7 @@ async fn the_cluster_continues_without_a_stopped_node_and_the_node_catches_up() 
 
     cluster.restart(2).await;
     let mut back = cluster.client(2).await;
-    back.get_when_it_came("eventual while away", "three").await;
+    back.wait_for_value("eventual while away", "three").await;
     back.put_when_there_is_a_quorum("after", "four").await;
     let found = back.get("strong while away", Level::Strong, &[]).await;
     assert_eq!(found.unwrap().as_deref(), Some("two"));
@@ -192,7 +192,7 @@ async fn a_node_that_lost_its_disk_refills_and_does_not_vote() {
     // The memory engine keeps nothing, so the node returns with its identity but without data.
     cluster.restart(2).await;
     let mut lost = cluster.client(2).await;
-    lost.get_when_it_came("key", "value").await;
+    lost.wait_for_value("key", "value").await;
     let refused = lost.put("key", "other", Level::Strong).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");
     first

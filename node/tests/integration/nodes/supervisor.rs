@@ -77,11 +77,7 @@ async fn evict_one_of_three() {
     let mut cluster = Cluster::start(3, Engine::Fjall);
     let mut first = cluster.client(0).await;
     first.put_when_there_is_a_quorum("key", "value").await;
-    cluster
-        .client(2)
-        .await
-        .get_when_it_came("key", "value")
-        .await;
+    cluster.client(2).await.wait_for_value("key", "value").await;
     heard_ready().await;
     cluster.stop(2).await;
     let begun = Instant::now();
@@ -115,7 +111,7 @@ async fn evict_one_of_three() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let mut back = cluster.client(2).await;
-    back.get_when_it_came("key", "value").await;
+    back.wait_for_value("key", "value").await;
     heard_ready().await;
     cluster.stop_all().await;
 }

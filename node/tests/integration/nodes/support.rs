@@ -360,7 +360,7 @@ impl Client {
     }
 
     /// Reads at level eventual until the value is there.
-    pub(crate) async fn get_when_it_came(&mut self, key: &str, value: &str) {
+    pub(crate) async fn wait_for_value(&mut self, key: &str, value: &str) {
         let begun = std::time::Instant::now();
         loop {
             match self.get(key, Level::Eventual, &[]).await {

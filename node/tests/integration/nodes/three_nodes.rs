@@ -23,7 +23,7 @@ async fn every_node_writes_and_reads_at_every_level() {
                 let session = client.get(&key, Level::Session, &token).await.unwrap();
                 assert_eq!(strong.as_ref(), Some(&key), "strong from {reader}");
                 assert_eq!(session.as_ref(), Some(&key), "session from {reader}");
-                client.get_when_it_came(&key, &key).await;
+                client.wait_for_value(&key, &key).await;
             }
         }
     }
