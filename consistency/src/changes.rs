@@ -76,44 +76,45 @@ pub use gather::{join, meet};
 pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
 
-/// What a change says of its row.
+/// The kind of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// It got a value.
+    /// The row received a value.
     Put,
-    /// It holds nothing any more.
+    /// The row was deleted.
     Delete,
-    /// The time to live of its value is over.
+    /// The row's value expired.
     End,
-    /// It holds this; nothing has changed.
+    /// An existing row, reported with its value although it has not changed.
     Row,
 }
 
 /// One version of a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowChange {
-    /// What it says.
+    /// The kind of change.
     pub kind: Kind,
-    /// Of which row.
+    /// The row that changed.
     pub row: Row,
-    /// What the version holds.
+    /// The value of this version.
     pub found: Found,
-    /// Its name, as a read tells it.
+    /// The etag of this version, as a read returns it.
     pub etag: Bytes,
-    /// Whether the row showed it when it was read.
+    /// Whether the row still had this version when the change was read.
     pub current: bool,
-    /// When its value ends; [`Hlc::ZERO`] for never.
+    /// When the value expires, or [`Hlc::ZERO`] for never.
     pub expires_at: Hlc,
-    /// When it was written; of an end that is told by itself, when that was.
+    /// When the version was written. For an expiry that is reported separately, when the value expired.
     pub hlc: Hlc,
-    /// Where.
+    /// The region in which the version was written.
     pub region: Option<RegionId>,
-    /// The clock of its entry, by which a page is ordered; the greatest for ends and rows, which follow those.
+    /// The timestamp of the log entry, which orders the page. Expiries and existing rows have the maximum value, so
+    /// they come last.
     pub logged: Hlc,
 }
 
 impl RowChange {
-    /// The version that a read of a register showed; `None` where it was never written.
+    /// The version that a read of a register returned, or `None` if the register was never written.
     pub fn of_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
         let Answer::Read {
             found,
@@ -140,23 +141,23 @@ impl RowChange {
         })
     }
 
-    /// About so many bytes it takes.
+    /// The approximate size in bytes.
     pub fn size(&self) -> usize {
         size_of::<RowChange>() + self.row.as_bytes().len() + self.etag.len() + self.found.size()
     }
 }
 
-/// Which rows are followed.
+/// Selects the rows of a change stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Filter {
-    /// Those of these shards, in order; all among [`Resolved::shards`].
+    /// The selected shards, in order. All of them must be in [`Resolved::shards`].
     pub shards: Vec<ShardId>,
-    /// Those whose storage keys go on like this behind the shard.
+    /// The bytes that must follow the shard prefix in a row's storage key.
     pub prefix: Bytes,
 }
 
 impl Filter {
-    /// Whether a row is followed.
+    /// Whether the filter selects a row.
     pub fn passes(&self, row: &Row) -> bool {
         let shard = row.shard();
         row.as_bytes()[shard.prefix().len()..].starts_with(&self.prefix)
@@ -165,25 +166,26 @@ impl Filter {
     }
 }
 
-/// What one read tells.
+/// The result of one read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// Changes in order, then ends, then rows.
+    /// Changes in order, then expiries, then existing rows.
     pub changes: Vec<RowChange>,
-    /// Where to go on.
+    /// The cursor for the next read.
     pub cursor: Cursor,
-    /// Whether the next read has something at once.
+    /// Whether more changes are available immediately.
     pub more: bool,
-    /// Whether the cursor went back, so that changes may come a second time.
+    /// Whether the cursor moved back, so that changes may repeat.
     pub again: bool,
-    /// Times in which regions lost writes that may have been told. Of a node that was given up nobody knows since when.
+    /// Time ranges in which regions lost writes that the reader may have received. For a force-removed node, the start
+    /// of the range is unknown.
     pub lost: Vec<(RegionId, Gap)>,
-    /// What a session has seen that was told all this.
+    /// The session context of a reader that has received this page.
     pub seen: Context,
 }
 
 impl Page {
-    /// One that tells nothing.
+    /// Creates a page without changes.
     pub fn empty(cursor: Cursor) -> Page {
         Page {
             changes: Vec::new(),
@@ -195,12 +197,12 @@ impl Page {
         }
     }
 
-    /// Whether it tells a reader more than a newer cursor.
+    /// Whether the page contains anything besides a newer cursor.
     pub fn has_news(&self) -> bool {
         !self.changes.is_empty() || self.again || !self.lost.is_empty()
     }
 
-    /// Goes on with some rows of the page that begins where this one ends.
+    /// Appends the rows of the next page that pass the filter. `next` must start where this page ends.
     pub fn append(&mut self, next: &Page, filter: &Filter) {
         let followed = next.changes.iter().filter(|it| filter.passes(&it.row));
         let before = self.changes.len();
@@ -213,51 +215,52 @@ impl Page {
     }
 }
 
-/// Why nothing was told.
+/// The reason why a read of changes failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangesError {
-    /// Entries above the cursor are not here.
+    /// This node no longer has some entries above the cursor.
     #[error("the cursor is older than the retained change history")]
     TooOld {
-        /// From this clock value on it is whole.
+        /// The time from which the change history is complete.
         oldest: Hlc,
     },
-    /// More rows end by themselves than are kept in memory.
+    /// More rows have a time to live than the in-memory index can hold.
     #[error("cannot report expirations because more than {ENDS_MAX} rows have a time to live")]
     TooManyEnds,
-    /// A record can not be read.
+    /// A record cannot be read.
     #[error(transparent)]
     Damaged(#[from] Damaged),
 }
 
-/// One read at work.
+/// The state of one read in progress.
 struct ChangeReader<'a> {
     store: &'a dyn Reader,
     resolved: &'a Resolved,
     filter: &'a Filter,
     from: Cursor,
     changes: Vec<RowChange>,
-    /// What this read has told: versions of registers, and rows of other types.
+    /// The register versions, and the rows of other types, that this read has reported.
     told: BTreeSet<(Row, Option<Stamp>)>,
-    /// At level strong: the newest version of each row that this read has told, and the clock of its entry.
+    /// At level strong, the newest version of each row that this read has reported, and the timestamp of its entry.
     newest: BTreeMap<Row, (Stamp, Hlc)>,
-    /// The places in `changes` of versions that an earlier read may have told.
+    /// The indexes in `changes` of versions that an earlier read may have reported.
     doubtful: Vec<(usize, Stamp)>,
     seen: Context,
-    /// A version that has ended by then is told as its end.
+    /// A version that has expired by this time is reported as an expiry.
     ended_by: Hlc,
-    /// Bytes that may still be read or told.
+    /// The number of bytes that may still be read or reported.
     room: usize,
     /// Whether changes are reported as they were logged.
     is_log: bool,
 }
 
-/// Tells what has changed since a cursor, in about `room` bytes. `store` holds all that was written when `resolved` was taken. A cursor
-/// that is not [covered](Cursor::is_covered) goes back: at level stable wait until it is. With `ends`
-/// those are told, too.
+/// Returns about `room` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
+///
+/// `store` must contain everything that was written when `resolved` was computed. A cursor that is not
+/// [covered](Cursor::is_covered) moves back, so at level stable the caller must wait until it is covered.
 ///
 /// # Errors
-/// [`ChangesError`] where something could be left out.
+/// [`ChangesError`] if the page could miss a change.
 pub fn read(
     store: &dyn Reader,
     resolved: &Resolved,
@@ -326,7 +329,8 @@ fn read_page(
 }
 
 impl ChangeReader<'_> {
-    /// Tells the entries up to the resolved times and to `cut`; the clock value behind which there was no room for them, if so.
+    /// Reports the entries up to the resolved timestamps and up to `cut`. If the page fills up first, returns the last
+    /// timestamp that fit.
     fn tell_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
         let mut entries = logs::MergedLogs::open(self)?;
         let mut last = None;
@@ -334,7 +338,7 @@ impl ChangeReader<'_> {
             .next_clock()
             .filter(|it| cut.is_none_or(|cut| *it <= cut))
         {
-            // A cursor can not lie between two entries of one clock value.
+            // A cursor cannot point between two entries with the same timestamp.
             if self.room == 0 && last.is_some_and(|it| it < hlc) {
                 return Ok(last);
             }
@@ -362,14 +366,14 @@ impl ChangeReader<'_> {
         Ok(None)
     }
 
-    /// Whether the reader has a row, so that it needs all its changes.
+    /// Whether the reader already has this row, and therefore needs all of its changes.
     fn has_row(&self, row: &Row) -> bool {
         let hidden = self.resolved.rules.broken(Mutant::RowsHideChanges);
         let place = self.from.place.as_ref();
         place.is_none_or(|place| row.as_bytes() < place && !hidden)
     }
 
-    /// Tells one change of an entry, unless it is no news.
+    /// Reports one change of an entry, unless the reader has already received it.
     fn tell(&mut self, change: &Change, region: RegionId, hlc: Hlc) -> Result<(), Damaged> {
         let (row, stamp) = (&change.row, change.state.stamp().copied());
         let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
@@ -395,8 +399,9 @@ impl ChangeReader<'_> {
         let is_removal = told.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
         let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
         told.current = shown.is_some() || (is_collected && is_removal);
-        // A row that is still to come will show its value. But none shows that it is gone, and who goes on from a cursor a second
-        // time may have been told rows behind its place.
+        // The scan will report the value of a row that it has not reached yet, but it cannot report a deletion.
+        // Deletions must still be sent, because a reader that resumes from the same cursor twice may already have rows
+        // beyond the cursor's position.
         if !self.has_row(row) && (told.kind == Kind::Put || !told.current) {
             return Ok(());
         }
@@ -421,7 +426,8 @@ impl ChangeReader<'_> {
             .transpose()
     }
 
-    /// A state at a moment, as a current change. A register knows when and where it was written; of others that is said beside them.
+    /// Builds a current change from a state at a given moment. A register's stamp has the time and region of its write.
+    /// For other types, they come from `hlc` and `region`.
     fn version(
         &self,
         row: &Row,
@@ -430,7 +436,7 @@ impl ChangeReader<'_> {
         hlc: Hlc,
         moment: Hlc,
     ) -> RowChange {
-        // A total beyond 64 bits is shown to nobody.
+        // A total that overflows 64 bits is reported without a value.
         let (kind, found) = match found(Some(state)) {
             _ if state.is_expired(moment) => (Kind::End, Found::Nothing),
             Ok(Found::Nothing) => (Kind::Delete, Found::Nothing),
@@ -452,7 +458,7 @@ impl ChangeReader<'_> {
     }
 }
 
-/// A stored record.
+/// Decodes a stored record.
 fn decode<T: Encode>(family: Family, key: &[u8], stored: &Bytes) -> Result<T, Damaged> {
     T::from_record(stored).map_err(|error| Damaged {
         key: Bytes::copy_from_slice(key),

@@ -23,17 +23,17 @@ use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS};
 
 pub(crate) use map::ClockMap;
 
-/// The time of one step, handed in by the caller.
+/// The time of one step, which the caller provides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
-    /// Time since some fixed point, never going back, counting suspended time (CLOCK_BOOTTIME).
+    /// The time since a fixed point. It never moves backward, and includes time spent suspended (CLOCK_BOOTTIME).
     pub monotonic: Duration,
-    /// Milliseconds since 1970, as the machine believes them.
+    /// The machine's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
 }
 
 impl Now {
-    /// The clock value from which on something is kept that is kept for so long.
+    /// The oldest timestamp within a retention period of `age`.
     pub(crate) fn oldest_kept(self, age: Duration) -> Hlc {
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         Hlc::from_ms(self.wall_ms.saturating_sub(age_ms))
@@ -45,7 +45,7 @@ impl Now {
 pub struct Hlc(pub u64);
 
 impl Hlc {
-    /// Before everything.
+    /// The lowest timestamp.
     pub const ZERO: Hlc = Hlc(0);
 
     /// The first value of a millisecond.
@@ -53,7 +53,7 @@ impl Hlc {
         Hlc(ms << 16)
     }
 
-    /// The millisecond the value lies in.
+    /// The millisecond part of the value.
     pub fn ms(self) -> u64 {
         self.0 >> 16
     }
@@ -68,7 +68,7 @@ impl Hlc {
     }
 }
 
-/// A remote clock value lies too far ahead of the time that a node goes by. Nothing was taken over.
+/// A remote timestamp is too far ahead of this node's time. The clock was not advanced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a timestamp that is {ahead_ms} ms ahead of this node's clock (the limit is {CLOCK_AHEAD_MAX_MS} ms)"
@@ -78,21 +78,21 @@ pub struct ClockAhead {
     pub ahead_ms: u64,
 }
 
-/// One node's hybrid clock, with the bound it reserved durably.
+/// One node's hybrid clock, with its durably reserved upper bound.
 #[derive(Clone, Debug)]
 pub struct Clock {
     last: Hlc,
-    /// The newest value handed out; `last` may lie above it by what was taken over.
+    /// The newest value issued. `last` can be higher after the clock adopts a remote value.
     issued: Hlc,
     reserved: Hlc,
-    /// The latest that may be the present: how far ahead a remote value lies counts from there.
+    /// An upper bound for the present time. Remote values are checked against it.
     present: Now,
-    /// The wall clock may be wrong and is not gone by yet: this one never goes back.
+    /// Whether to ignore the wall clock for now. It may be wrong, and this clock could not move back afterwards.
     waits: bool,
 }
 
 impl Clock {
-    /// A clock that resumes at a bound reserved by an earlier start (zero at the first).
+    /// Creates a clock that resumes at the bound reserved before a restart, which is zero at the first startup.
     pub fn resume(reserved: Hlc) -> Clock {
         Clock {
             last: reserved,
@@ -106,7 +106,7 @@ impl Clock {
         }
     }
 
-    /// The newest value issued or taken over.
+    /// The newest value issued or adopted.
     pub fn last(&self) -> Hlc {
         self.last
     }
@@ -121,7 +121,7 @@ impl Clock {
         self.read(now)
     }
 
-    /// The value of this moment, without issuing a stamp: never goes back, may repeat.
+    /// Returns the current value without ticking. Values never decrease, but may repeat.
     pub fn read(&mut self, now: Now) -> Hlc {
         if !self.waits {
             self.last = self.moment(now);
@@ -131,31 +131,32 @@ impl Clock {
         self.last
     }
 
-    /// The latest moment that has come, as far as is known here. Nothing is issued: nobody may be told this value.
+    /// The latest time known to have passed. The value is not issued, so it must not leave the node.
     pub fn moment(&self, now: Now) -> Hlc {
         self.last.max(Hlc::from_ms(now.wall_ms))
     }
 
-    /// A recent value within the reserved bound: handing it out makes nobody wait for a write.
+    /// A recent value within the reserved bound, which can leave the node without waiting for a write.
     pub fn within_reserve(&self) -> Hlc {
         self.last.min(self.reserved)
     }
 
-    /// Says what the present is, as far as remote values are concerned, and whether the time of steps is not to be gone by yet.
+    /// Sets the present time against which remote values are checked, and whether to ignore the wall time of steps for
+    /// now.
     pub fn set_bounds(&mut self, present: Now, waits: bool) {
         (self.present, self.waits) = (present, waits);
     }
 
-    /// How long others do not take this clock over, because it has been too far ahead.
+    /// How long other nodes will reject this clock's values because it has run too far ahead.
     pub fn ahead(&self) -> Duration {
         let latest = self.present.wall_ms + CLOCK_AHEAD_MAX_MS;
         Duration::from_millis(self.last.ms().saturating_sub(latest))
     }
 
-    /// Whether a remote value is believed. What this clock has reached itself does not move it.
+    /// Checks whether a remote value is acceptable. A value that this clock has already reached is always acceptable.
     ///
     /// # Errors
-    /// [`ClockAhead`] when it lies too far ahead.
+    /// [`ClockAhead`] if the value is too far ahead.
     pub fn check(&self, remote: Hlc) -> Result<(), ClockAhead> {
         match remote <= self.last {
             true => Ok(()),
@@ -163,10 +164,10 @@ impl Clock {
         }
     }
 
-    /// Takes over a remote value: later ticks lie above it.
+    /// Advances the clock to a remote value, so that later ticks are above it.
     ///
     /// # Errors
-    /// [`ClockAhead`] when it lies too far ahead.
+    /// [`ClockAhead`] if the value is too far ahead.
     pub fn adopt(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
         self.check(remote)?;
         self.raise(remote);
@@ -176,19 +177,21 @@ impl Clock {
     /// As [`Clock::adopt`], for a program that sets no bounds.
     ///
     /// # Errors
-    /// [`ClockAhead`] when it lies more than [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.
+    /// [`ClockAhead`] if the value is more than [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.
     pub fn observe(&mut self, now: Now, remote: Hlc) -> Result<(), ClockAhead> {
         check_ahead(now, remote).map(|()| self.raise(remote))
     }
 
-    /// Takes over a value without a look at how far ahead it is. Outside this file only mutants call it.
+    /// Advances the clock without checking how far ahead the value is. Outside this file, only mutants call it.
     pub(crate) fn raise(&mut self, remote: Hlc) {
         self.last = self.last.max(remote);
     }
 
-    /// The bound to write durably, and whether a value above the last written bound was already
-    /// handed out, so that nothing of this step may leave before the write is durable. `None` while the
-    /// reserved bound covers the clock with half of [`CLOCK_RESERVE_MS`] to spare.
+    /// Returns a new bound to store durably, or `None` while the reserved bound is at least half of
+    /// [`CLOCK_RESERVE_MS`] ahead of the clock.
+    ///
+    /// The flag is true if the issued values have reached the previous bound. No output of this step may then leave the
+    /// node before the new bound is durable.
     pub fn reserve(&mut self) -> Option<(Hlc, bool)> {
         if self.last.plus_ms(CLOCK_RESERVE_MS / 2) <= self.reserved {
             return None;
@@ -248,7 +251,7 @@ mod tests {
         clock.tick(at(1000));
         assert!(matches!(clock.reserve(), Some((_, true))));
         let durable = clock.within_reserve();
-        // A remote value lies past the bound, but nothing above it was handed out.
+        // A remote value exceeds the bound, but no value above the bound was issued.
         clock.raise(Hlc::from_ms(9100));
         assert!(clock.within_reserve() >= durable);
         assert!(clock.within_reserve() < Hlc::from_ms(1000 + CLOCK_RESERVE_MS + 1));

@@ -25,7 +25,7 @@ use crate::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 /// The format version this build writes, first byte of every record.
 pub const FORMAT: u8 = 1;
 
-/// Bytes that are not what they should be. Nothing was taken over.
+/// The reason why bytes could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version of Hansa.
@@ -39,7 +39,7 @@ pub enum DecodeError {
     /// Too short, too long, or out of range.
     #[error("cannot decode the data: invalid {what}")]
     Malformed {
-        /// What was being read.
+        /// The field that was being read.
         what: &'static str,
     },
 }
@@ -47,17 +47,17 @@ pub enum DecodeError {
 /// The result of decoding.
 pub type Decoded<T> = Result<T, DecodeError>;
 
-/// A thing with one canonical encoding.
+/// A type with one canonical encoding.
 pub trait Encode: Sized {
     /// Appends the encoding.
     fn encode(&self, out: &mut Encoder);
-    /// Reads one off the front.
+    /// Decodes one value from the front of the input.
     ///
     /// # Errors
-    /// [`DecodeError`] when the bytes are not one.
+    /// [`DecodeError`] if the bytes are not a valid encoding.
     fn decode(input: &mut Decoder) -> Decoded<Self>;
 
-    /// As a stored record: format version, fields, nothing behind.
+    /// Encodes the value as a record: the format version followed by the fields.
     fn to_record(&self) -> Bytes {
         let mut out = Encoder::record();
         self.encode(&mut out);
@@ -76,7 +76,7 @@ pub trait Encode: Sized {
     }
 }
 
-/// Room that most records and all tokens fit into, bytes: they are encoded without moving.
+/// The initial capacity of an encoder, in bytes. Most records and all tokens fit without a reallocation.
 const ENCODED_TYPICALLY: usize = 512;
 
 /// A decoder reserves memory for at most this many items of a list before it has read them.
@@ -148,17 +148,17 @@ impl Encoder {
         self.out.is_empty()
     }
 
-    /// One byte.
+    /// Writes one byte.
     pub fn u8(&mut self, value: u8) {
         self.out.push(value);
     }
 
-    /// A flag.
+    /// Writes a flag.
     pub fn bool(&mut self, value: bool) {
         self.u8(u8::from(value));
     }
 
-    /// A number, as varint: small ones are short.
+    /// Writes a number as a varint, so small numbers are short.
     pub fn number(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.out.push(value as u8 | 0x80);
@@ -167,18 +167,18 @@ impl Encoder {
         self.out.push(value as u8);
     }
 
-    /// A byte string.
+    /// Writes a byte string.
     pub fn bytes(&mut self, value: &[u8]) {
         self.number(value.len() as u64);
         self.out.extend_from_slice(value);
     }
 
-    /// A thing.
+    /// Writes a value.
     pub fn put<T: Encode>(&mut self, value: &T) {
         value.encode(self);
     }
 
-    /// A thing that may be absent.
+    /// Writes an optional value.
     pub fn option<T: Encode>(&mut self, value: Option<&T>) {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -186,7 +186,7 @@ impl Encoder {
         }
     }
 
-    /// A list; maps give their pairs in order.
+    /// Writes a list. A map is written as the sorted list of its pairs.
     pub fn list<T: Encode>(&mut self, items: impl ExactSizeIterator<Item = T>) {
         self.number(items.len() as u64);
         for item in items {
@@ -195,15 +195,15 @@ impl Encoder {
     }
 }
 
-/// Takes an encoding apart.
+/// Reads the fields of an encoding.
 pub struct Decoder {
     input: Bytes,
-    /// Up to where it was read.
+    /// The offset of the next unread byte.
     at: usize,
 }
 
 impl Decoder {
-    /// Over bare fields.
+    /// Creates a decoder for fields without a format version.
     pub fn new(input: &Bytes) -> Decoder {
         Decoder {
             input: input.clone(),
@@ -211,10 +211,10 @@ impl Decoder {
         }
     }
 
-    /// Over a record: reads and checks its format version.
+    /// Creates a decoder for a record, and checks the record's format version.
     ///
     /// # Errors
-    /// [`DecodeError::NewerFormat`] when it is newer, malformed when it is empty or zero.
+    /// [`DecodeError::NewerFormat`] if the version is newer. Malformed if the input is empty or the version is zero.
     pub fn record(input: &Bytes) -> Decoded<Decoder> {
         let mut decoder = Decoder::new(input);
         match decoder.u8("format version")? {
@@ -248,14 +248,14 @@ impl Decoder {
         }
     }
 
-    /// Whatever is left: an extension of a later minor format.
+    /// Returns the remaining bytes, which are an extension from a later minor format.
     pub fn rest(&mut self) -> Bytes {
         let rest = self.input.slice(self.at..);
         self.at = self.input.len();
         rest
     }
 
-    /// One byte.
+    /// Reads one byte.
     ///
     /// # Errors
     /// Malformed at the end of the input.
@@ -265,7 +265,7 @@ impl Decoder {
         byte.ok_or(DecodeError::Malformed { what })
     }
 
-    /// A flag.
+    /// Reads a flag.
     ///
     /// # Errors
     /// Malformed when it is neither 0 nor 1.
@@ -277,7 +277,7 @@ impl Decoder {
         }
     }
 
-    /// A number. Only the shortest form is accepted: one value, one encoding.
+    /// Reads a number. Only the shortest form is accepted, so that each value has one encoding.
     ///
     /// # Errors
     /// Malformed when it is too long or over 64 bits.
@@ -302,7 +302,7 @@ impl Decoder {
         }
     }
 
-    /// A number that must fit a smaller type.
+    /// Reads a number that must fit in a smaller type.
     ///
     /// # Errors
     /// Malformed when it does not.
@@ -310,7 +310,7 @@ impl Decoder {
         T::try_from(self.number(what)?).map_err(|_| DecodeError::Malformed { what })
     }
 
-    /// A byte string, sharing the input's memory.
+    /// Reads a byte string that shares the input's memory.
     ///
     /// # Errors
     /// Malformed when it is longer than the input.
@@ -333,26 +333,26 @@ impl Decoder {
         Ok(from..self.at)
     }
 
-    /// A thing.
+    /// Reads a value.
     ///
     /// # Errors
-    /// Whatever its decoding says.
+    /// Any error from decoding the value.
     pub fn get<T: Encode>(&mut self) -> Decoded<T> {
         T::decode(self)
     }
 
-    /// A thing that may be absent.
+    /// Reads an optional value.
     ///
     /// # Errors
-    /// Whatever its decoding says.
+    /// Any error from decoding the value.
     pub fn option<T: Encode>(&mut self) -> Decoded<Option<T>> {
         self.bool("presence flag")?.then(|| self.get()).transpose()
     }
 
-    /// A list. Its length is checked against the input before anything is allocated.
+    /// Reads a list. Its length is checked against the input before anything is allocated.
     ///
     /// # Errors
-    /// Whatever its items' decoding says.
+    /// Any error from decoding the length or an item.
     pub fn list<T: Encode>(&mut self, what: &'static str) -> Decoded<Vec<T>> {
         let length = self.length(what)?;
         let mut items = Vec::with_capacity(length.min(LIST_ITEMS_RESERVED_MAX));
@@ -371,11 +371,11 @@ impl Decoder {
         }
     }
 
-    /// The pairs of a map, by ascending key and each key once: one map has one encoding. `key` says
-    /// which numbers are keys.
+    /// Reads the pairs of a map. The keys must be strictly ascending, so that each map has one encoding. `key` converts
+    /// a number to a key, or returns `None` if the number is invalid.
     ///
     /// # Errors
-    /// Malformed when the order is another or a number is no key; whatever the values' decoding says.
+    /// Malformed if a key is invalid or out of order, or any error from decoding a value.
     pub fn map<K: Ord + Copy, V: Encode>(
         &mut self,
         what: &'static str,

@@ -56,51 +56,53 @@ pub use absence::Absences;
 pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};
 pub use placement::{Placement, RegionSets};
 
-/// Set in the encoded version of a configuration once a shard has moved: former nodes and the moves follow its description.
+/// A flag in the encoded version, set once a shard has moved. The former nodes and the moves then follow the
+/// description.
 const HAS_MOVES: u64 = 1 << 63;
 
-/// Set there, too, where [`Absences`] follow the moves.
+/// A flag in the encoded version, set if [`Absences`] follow the moves.
 const HAS_ABSENCES: u64 = 1 << 62;
 
-/// Set there, too, where evictions, default levels and gaps come last.
+/// A flag in the encoded version, set if the encoding ends with evictions, default levels and gaps.
 const HAS_SETTINGS: u64 = 1 << 61;
 
 /// Set in the encoded number of a region that is read-only for a keyspace.
 const READ_ONLY: u64 = 1 << 8;
 
-/// The format from which on a cluster may have a configuration.
+/// The first stored format in which a cluster can have a configuration.
 pub const FORMAT_CONFIGURED: u8 = 2;
 
 /// The stored format that version 0.2.0 introduces. A node uses its records and messages only after all nodes can read them.
 pub const FORMAT_3: u8 = 3;
 
-/// The name that a store votes under. A store that may have forgotten a vote takes a new one.
+/// The ID under which a store votes. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 
-/// One version.
+/// One version of the configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configuration {
-    /// Its place in the chain, from 1.
+    /// The version number, starting at 1.
     pub version: u64,
-    /// Who there is, and who holds what, when no move is under way any more. It counts only where it [is
-    /// applied](Configuration::is_applied).
+    /// The regions, nodes and keyspaces after any move in progress has finished. It is in effect only if the
+    /// configuration [is applied](Configuration::is_applied).
     pub topology: Arc<Topology>,
-    /// The store with which each decider counts for the next version.
+    /// The store with which each configuration voter may vote on the next version.
     pub stores: BTreeMap<NodeId, StoreName>,
-    /// The same topology with its names and addresses. The core does not read it. Empty while nodes go by their files.
+    /// The same topology with its names and addresses. The core does not read it. Empty while nodes use their topology
+    /// files.
     pub description: Bytes,
-    /// How far shards have moved.
+    /// The progress of rebalancing.
     pub moves: Moves,
-    /// The regions that were given up for a time.
+    /// The evicted regions.
     pub evictions: Evictions,
-    /// What operators chose for requests that name no level. The core does not read it.
+    /// The default consistency levels for requests that do not specify one. The core does not read them.
     pub default_levels: Bytes,
-    /// The times in which each node may have lost writes, oldest first.
+    /// The time ranges in which each node may have lost writes, oldest first.
     pub gaps: BTreeMap<NodeId, Vec<Gap>>,
 }
 
 impl Configuration {
-    /// What there is before the first version: nodes go by a file with this topology.
+    /// The configuration before the first version, in which nodes use a file with this topology.
     pub fn of_files(topology: Arc<Topology>) -> Configuration {
         Configuration {
             version: 0,
@@ -114,27 +116,29 @@ impl Configuration {
         }
     }
 
-    /// Whether its topology stands in for the nodes' files.
+    /// Whether this topology replaces the nodes' topology files.
     pub fn is_applied(&self) -> bool {
         !self.description.is_empty()
     }
 
-    /// The topology with which a node opens a store that may lack this version. It has the shards in which the node may have voted: a store
-    /// without any would not ask its peers what it has lost.
+    /// The topology with which a node opens a store that may not have this version. It includes the shards in which the
+    /// node may have voted, because a store without shards would skip the check for data loss.
     pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
         let from = self.moves.under_way.as_ref().map(|it| &it.from);
         from.filter(|it| it.has(node)).unwrap_or(&self.topology)
     }
 }
 
-/// What somebody wants of the next version.
+/// A proposed change for the next version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proposal {
-    /// The version that it follows; 0 for the first one. It is given up when another one has followed that.
+    /// The version on which the proposal is based, or 0 for the first version. The proposal is abandoned if another
+    /// successor is chosen.
     pub after: u64,
-    /// What is to be otherwise.
+    /// The proposed change.
     pub change: Change,
-    /// It is not begun again after this, on the monotonic clock. What was accepted by then is still decided.
+    /// The monotonic time after which the proposal is not retried. A proposal that was accepted by then may still be
+    /// chosen.
     pub deadline: Duration,
 }
 
@@ -147,67 +151,68 @@ pub enum Change {
         topology: Arc<Topology>,
         /// As in [`Configuration`]; not empty.
         description: Bytes,
-        /// Nodes that leave, and are not to be waited for.
+        /// The leaving nodes to force-remove. The move does not wait for them.
         given_up: BTreeSet<NodeId>,
         /// As in [`Move`]; `None` leaves it as it is.
         max_rate: Option<NonZeroU64>,
     },
-    /// Other default levels are chosen.
+    /// The default levels change.
     DefaultLevels(Bytes),
     /// A region is evicted.
     Evict(Eviction),
-    /// A node has lost what it wrote in this time, as far as nobody else had it.
+    /// A node has lost the writes in this time range that no other replica had.
     Gap(NodeId, Gap),
 }
 
-/// What nodes say to each other about the configuration.
+/// The messages that decide and distribute configuration versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Chain {
     /// This version is chosen.
     Chosen(Arc<Configuration>),
-    /// Promise me this ballot.
+    /// Asks a voter to promise a ballot.
     Prepare {
-        /// For which version.
+        /// The version to be decided.
         version: u64,
-        /// The ballot; it names the attempt in every answer.
+        /// The ballot, which identifies the attempt in every response.
         ballot: Ballot,
     },
-    /// Promised.
+    /// The voter has promised the ballot.
     Promised {
         /// The ballot promised.
         ballot: Ballot,
         /// The sender's store.
         store: StoreName,
-        /// What it has accepted for the same version.
+        /// The ballot and configuration that the sender has accepted for the same version, if any.
         accepted: Option<(Ballot, Arc<Configuration>)>,
     },
-    /// Accept this as the next version.
+    /// Asks a voter to accept a configuration as the next version.
     Accept {
-        /// Under this ballot.
+        /// The ballot of the proposal.
         ballot: Ballot,
-        /// The version.
+        /// The proposed configuration.
         next: Arc<Configuration>,
     },
-    /// Accepted.
+    /// The voter has accepted the proposal.
     Accepted {
         /// The ballot.
         ballot: Ballot,
     },
-    /// Refused: a higher ballot is promised.
+    /// The voter rejected the ballot, because it has promised a higher one.
     Refused {
-        /// The ballot refused.
+        /// The rejected ballot.
         ballot: Ballot,
     },
 }
 
 impl Chain {
-    /// Whether it tells what its sender will not take back, whatever happens to it.
+    /// Whether the message is a vote, which binds its sender even after a crash.
     pub fn is_vote(&self) -> bool {
         matches!(self, Chain::Promised { .. } | Chain::Accepted { .. })
     }
 }
 
-/// The nodes that decide the version after one with this topology: the lowest numbers of each region, spread over its zones.
+/// The configuration voters of a topology, which decide the next version: the lowest-numbered nodes of each region,
+/// spread over its zones.
 pub fn deciders(topology: &Topology) -> Voters {
     let first = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
         (*region, spread(nodes, DECIDERS_PER_REGION, |node| node))
@@ -215,7 +220,7 @@ pub fn deciders(topology: &Topology) -> Voters {
     Voters::new(topology.regions.iter().map(first).collect())
 }
 
-/// Whether what is stored under the numbers of one topology means the same in a later one.
+/// Whether `next` may follow `before`: the node and keyspace numbers in stored data must keep their meaning.
 pub fn may_follow(before: &Topology, next: &Topology) -> bool {
     let stays = |(before, next): (&Keyspace, &Keyspace)| {
         (before.value_type, before.shards) == (next.value_type, next.shards)
@@ -245,7 +250,7 @@ fn numbers<T: TryFrom<u64>>(numbers: Vec<u64>, what: &'static str) -> Decoded<Ve
     numbers.into_iter().map(small).collect()
 }
 
-/// A keyspace, and which of its regions are read-only: their numbers are stored with [`READ_ONLY`].
+/// A keyspace and its read-only regions, whose numbers are encoded with the [`READ_ONLY`] flag.
 struct Placed(Keyspace, Vec<RegionId>);
 
 impl Encode for Placed {

@@ -14,30 +14,30 @@ use crate::key::Row;
 use crate::value::State;
 use crate::version::Stamp;
 
-/// What decided between two register writes: the first of these in which they differ.
+/// The rule that decided between two register writes. The rules apply in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decider {
-    /// The winner had seen more strong writes of the row, or is one.
+    /// The winner had seen more strong writes to the row, or is a strong write itself.
     StrongVersion,
-    /// The winner was written later, by the clocks of the nodes that took them.
+    /// The winner has the later timestamp.
     Clock,
-    /// Both at the same clock value: the names of the writes.
+    /// The timestamps are equal, so the IDs of the writes decided.
     Tie,
 }
 
-/// The write that won, without its value: that one was in the row.
+/// The write that won a conflict. Its value is stored in the row, not here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Winner {
     /// Its version.
     pub stamp: Stamp,
     /// Whether it deleted the row.
     pub deletes: bool,
-    /// When what it wrote ends; [`Hlc::ZERO`] for never.
+    /// When its value expires, or [`Hlc::ZERO`] for never.
     pub expires_at: Hlc,
 }
 
 impl Winner {
-    /// The row's version at this moment, as clients see it, while it holds this write.
+    /// The etag that clients see at time `at` if the row holds this write.
     pub fn etag_at(&self, at: Hlc) -> Bytes {
         State::etag_of(
             &self.stamp,
@@ -46,22 +46,22 @@ impl Winner {
     }
 }
 
-/// A register write that lost to one that had not seen it.
+/// A register write that lost to a concurrent write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
     /// The row.
     pub row: Row,
-    /// When they met here.
+    /// When this node detected the conflict.
     pub found: Hlc,
-    /// Who won.
+    /// The write that won.
     pub winner: Winner,
-    /// What lost: a register's state.
+    /// The register state that lost.
     pub loser: State,
 }
 
 impl Conflict {
-    /// The conflict of two states of a row, if they are one: two register writes, neither made over the other. Two that
-    /// wrote the same leave nothing to be kept, as when a client repeats a write elsewhere.
+    /// Returns the conflict between two states of a row, if they are concurrent register writes. Two writes of the same
+    /// value do not conflict, for example if a client retries a write on another node.
     pub fn between(row: &Row, a: &State, b: &State, found: Hlc) -> Option<Conflict> {
         let (State::Register(first), State::Register(second)) = (a, b) else {
             return None;
@@ -90,14 +90,14 @@ impl Conflict {
         })
     }
 
-    /// The same on every node that finds it: it names the row and the write that lost.
+    /// A hash of the row and the losing write, which is the same on every node that detects the conflict.
     pub fn id(&self) -> u64 {
         let lost = self.loser.stamp().map(Stamp::ordered_bytes);
         let name = [self.row.as_bytes(), &lost.unwrap_or_default()[..]].concat();
         xxhash_rust::xxh3::xxh3_64(&name)
     }
 
-    /// What decided.
+    /// The rule that decided the conflict.
     pub fn decider(&self) -> Decider {
         let (won, lost) = (&self.winner.stamp, self.loser.stamp());
         match lost {

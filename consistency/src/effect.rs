@@ -25,52 +25,58 @@ use crate::version::{Origin, Seq};
 /// An output of [`crate::replica::Replica::step`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Write these, all or none.
+    /// Apply these writes atomically.
     Persist(Vec<Write>),
-    /// The store sequence after this step's writes: to be synced in the small file before any vote
-    /// (`envelope.message.is_vote()`) of this turn leaves.
+    /// The store sequence after this step's writes. The driver must sync it to the sequence file before any vote
+    /// (`envelope.message.is_vote()`) of the same group commit leaves the node.
     StoreSequence {
         /// The sequence.
         sequence: u64,
-        /// Whether this step counted a vote that is among its writes: then it is to be synced before anything that
-        /// this step says leaves, as before a vote.
+        /// Whether this step counted a vote that is among its own writes. If so, the sequence must be synced before any
+        /// message or reply of this step leaves the node.
         counted: bool,
     },
-    /// Send this to a peer; to the node itself it comes back as an event. May be dropped when the link is down.
+    /// Send a message to a peer. The driver may drop it if the link is down. A message to this node returns as an
+    /// event.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         envelope: Envelope,
     },
-    /// Answer a client.
+    /// Reply to a client.
     Reply {
-        /// Which request.
+        /// The ID of the request.
         id: OpId,
         /// The outcome.
         result: Result<Reply, Refusal>,
-        /// Whether it must wait for the writes before it. A read that needs no log entry and no vote of its own step need not,
-        /// unless it used a row that is still pending.
+        /// Whether the reply must wait until earlier writes are durable. It is false for a read that depends on no log
+        /// entry and no vote of its own step. Such a reply must still wait if the step read a pending row.
         waits: bool,
     },
-    /// Once this step's writes are durable, the entries of a log up to this one are never read again: the store may
-    /// drop them when it likes, or keep them. Said again after every start. A later effect for the same log replaces an earlier
-    /// one: when a shard leaves the node, `upto` is 0, because the shard may return with its history.
+    /// Once this step's writes are durable, the core never again reads the entries of this log up to `upto`. The store
+    /// may drop them at any time, or keep them. The effect is repeated after every startup.
+    ///
+    /// A later effect for the same log replaces an earlier one. When a shard leaves the node, `upto` is 0, because the
+    /// shard may return with its history.
     Dispensable {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Whose log.
+        /// The origin of the log.
         origin: Origin,
-        /// Up to which entry.
+        /// The last entry that may be dropped.
         upto: Seq,
     },
-    /// Everything in the store is outdated: the region was evicted. Put the store aside, and open the replica anew over an empty
-    /// one as after a loss, with the records that outlive that ([`crate::replica::outliving`]). Once it votes, merge in what was written in the old store since `known`, and
-    /// say [`LateMerged`](crate::event::Event::LateMerged). Said again with each heartbeat until the replica is another one.
+    /// The whole store is outdated, because the region was evicted. The effect is repeated with each heartbeat until
+    /// the replica is reopened.
+    ///
+    /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only
+    /// the records in [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old
+    /// store's writes since `known`, and then send [`LateMerged`](crate::event::Event::LateMerged).
     Outdated(Eviction),
-    /// Feed [`crate::event::Event::Tick`] at this time (monotonic) or earlier; replaces any earlier wish.
+    /// Send [`crate::event::Event::Tick`] at this monotonic time or earlier. Replaces any earlier wake-up time.
     Wake(Duration),
-    /// Something rare happened: count it under this name. Never carries keys or values.
+    /// Count a rare event under this name. A note never contains keys or values.
     Note(Note),
 }
 
@@ -99,32 +105,32 @@ impl Message {
     }
 }
 
-/// Rare paths, counted by metrics and by the harness's "was this path hit" probes.
+/// Rare code paths. Metrics count them, and the test harness uses them to check that a run reached a path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Note {
     /// A strong read sent an unproven value again.
     ReadHelped,
     /// Eventual state was absorbed through a ballot.
     Absorbed,
-    /// A group was chosen in one round trip: a delegate had executed it.
+    /// A batch was chosen in one round trip, because a delegate executed it.
     Delegated,
-    /// A group went out under the ballot that the one before had brought along.
+    /// A batch was proposed under a ballot that the previous batch had reserved.
     BallotKept,
-    /// A replica did not answer delegations in time and is handed none for a while.
+    /// A replica did not respond to delegations in time, and temporarily receives no more.
     DelegateShunned,
-    /// A ballot that carried another coordinator's group was chosen.
+    /// A ballot that carried another coordinator's batch was chosen.
     Combined,
-    /// A proposal was refused by a higher ballot.
+    /// A proposal was rejected because of a higher ballot.
     Nacked,
-    /// A request id was answered from memory.
+    /// A retried request received the recorded outcome of its request ID.
     RequestRecalled,
     /// A session request was forwarded.
     SessionForwarded,
     /// A session request waited for entries.
     SessionWaited,
-    /// A vote of another epoch was refused.
+    /// A vote from another shard epoch was rejected.
     EpochRefused,
-    /// A peer's clock was refused.
+    /// A peer's timestamp was rejected.
     ClockRefused,
     /// Entries were pulled after a gap or an exchange.
     Pulled,
@@ -132,60 +138,60 @@ pub enum Note {
     Exchanged,
     /// An orphaned accepted value was recovered.
     Settled,
-    /// A message of a fenced start, of another cluster or incarnation was dropped.
+    /// A message was dropped because it came from a fenced start, another cluster or another incarnation.
     Fenced,
-    /// This node found out that it lost data.
+    /// This node detected that it had lost data.
     DataLost,
-    /// A damaged record was met.
+    /// A damaged record was read.
     DamageMet,
     /// An eventual write was merged with a concurrent one.
     Merged,
     /// This node resumed voting after its peers answered.
     VotesAgain,
-    /// A node that lost data holds again what its peers hold.
+    /// This node had lost data, and has copied its rows back from its peers.
     Refilled,
-    /// This node had lost data and votes again: others handed over what it had forgotten.
+    /// This node had lost data, and votes again after copying the votes of its peers.
     Readmitted,
-    /// A broken stream to a peer stands again.
+    /// A lost connection to a peer was established again.
     StreamResumed,
-    /// Several strong operations went out under one ballot.
+    /// Several strong operations were proposed under one ballot.
     OperationsShared,
-    /// Own entries went to a replica of the region again, because it had not acknowledged them.
+    /// This node pushed its entries again to a replica in its region that had not acknowledged them.
     PushedAgain,
-    /// New entries go to a fresh origin.
+    /// This node started writing under a new origin.
     OriginRenewed,
-    /// A shard's rows are fetched, since its logs do not hold what is missing.
+    /// A shard transfer started, because the logs no longer contain the missing entries.
     SnapshotBegun,
     /// All rows of a shard were fetched.
     SnapshotTaken,
-    /// A deleted row is not held any more.
+    /// A tombstone was removed.
     DeletionForgotten,
-    /// A message of another region came over a neighbour.
+    /// A message from another region arrived through a relay in this region.
     Relayed,
-    /// An open strong operation was refused because no quorum was reachable any more.
+    /// A pending strong operation was rejected because the quorum became unreachable.
     QuorumLost,
-    /// A session was told that what it had seen may be lost.
+    /// A client was informed that writes its session had seen may be lost.
     SessionLost,
-    /// The outcome of a request was not remembered.
+    /// The outcome of a request was unknown, because it was no longer recorded.
     OutcomeUnknown,
-    /// A replica of this region was closed: its logs have ended.
+    /// The logs of a replica in this region were closed.
     ReplicaClosed,
-    /// This node's logs had ended, and it began new ones.
+    /// This node started a new term after its logs had been closed.
     TermBegun,
-    /// A row that was damaged here, or lacked something though no entry was missing, was made whole by a peer's.
+    /// A row was repaired from a peer. It was damaged, or it differed although no log entry was missing.
     RowMended,
-    /// A write that takes from a quota waited for the shares of other nodes.
+    /// A decrement of a quota waited for shares from other nodes.
     SharesAsked,
     /// A region was evicted.
     RegionEvicted,
     /// A newer configuration was learned.
     Configured,
-    /// This node had been absent from a move, and has fetched what it missed.
+    /// This node was absent during a rebalancing, and has fetched the data that it missed.
     CaughtUp,
 }
 
 impl Note {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Note; 40] = [
         Note::ReadHelped,
         Note::Absorbed,

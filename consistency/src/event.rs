@@ -11,50 +11,56 @@ use crate::version::ShardEpoch;
 /// An input of [`crate::replica::Replica::step`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The replica was opened: the first event of every start.
+    /// The replica was opened. This is the first event after every startup.
     Started,
-    /// A client asks.
+    /// A client request arrived.
     Request {
-        /// The caller's name for it: the reply carries it.
+        /// The ID that the caller assigned to the request. The reply carries the same ID.
         id: OpId,
-        /// What it asks.
+        /// The request.
         request: Request,
     },
-    /// The client is gone: no reply is needed any more. What was begun may still take effect.
+    /// The client no longer needs a reply. A request that has started may still take effect.
     Cancelled {
-        /// Which request.
+        /// The ID of the request.
         id: OpId,
     },
-    /// A peer says something (or this node itself: a vote that is durable now).
+    /// A message arrived from a peer. A node also sends its own votes to itself, and receives them once they are
+    /// durable.
     Received(Envelope),
-    /// A stream to a peer stands.
+    /// A connection to a peer was established.
     LinkUp(NodeId),
-    /// The stream to a peer broke.
+    /// The connection to a peer was lost.
     LinkDown(NodeId),
-    /// The time asked for by the last [`crate::effect::Effect::Wake`] has come.
+    /// The time requested by the last [`crate::effect::Effect::Wake`] has arrived.
     Tick,
     /// Compare all rows with those of every peer now.
     Repair {
-        /// Whether to make equal what differs; else it is only counted.
+        /// Whether to repair the rows that differ. Otherwise they are only counted.
         mend: bool,
     },
-    /// Whether anybody waits for [changes](crate::changes) at this node from now on.
+    /// Sets whether any reader at this node is waiting for [changes](crate::changes).
     Listening(bool),
-    /// A region will not be back soon: forget deletions without it. Nothing happens if any of its nodes answers.
+    /// Evict a region, so that tombstone collection can continue without it. Ignored if any node of the region is
+    /// responding.
     Evict(RegionId),
-    /// What clients had written in an outdated store is merged in, or there was nothing: see [`Effect::Outdated`](crate::effect::Effect::Outdated).
+    /// The late writes of an outdated store have been merged, or there were none. See
+    /// [`Effect::Outdated`](crate::effect::Effect::Outdated).
     LateMerged,
-    /// Every node was heard to read this format. That holds for good: this node's store is of that format from now on.
+    /// Every node has reported that it can read this stored format. This node's store permanently switches to the
+    /// format.
     Format(u8),
-    /// Somebody wants the next configuration. [`Status::configuration`](crate::replica::Status::configuration) tells what is decided.
+    /// Propose the next configuration version. [`Status::configuration`](crate::replica::Status::configuration) reports
+    /// the chosen version.
     Propose(Proposal),
-    /// This configuration is chosen: the node has kept it outside of a store that may be a new one.
+    /// Adopt a chosen configuration. The node keeps a copy outside the store, because the store may be replaced by an
+    /// empty one.
     Configuration(Arc<Configuration>),
-    /// Adopt a shard epoch (the control plane's word; until it exists, the simulator's).
+    /// Adopt a shard epoch. Only the simulator and tests send this event.
     AdoptEpoch {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Which one.
+        /// The epoch to adopt.
         epoch: ShardEpoch,
     },
 }

@@ -9,40 +9,40 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, RegionId};
 
-/// A region was given up for now.
+/// The eviction of a region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Eviction {
-    /// Which one.
+    /// The evicted region.
     pub region: RegionId,
-    /// When. What its nodes stored before they heard of it is outdated.
+    /// The time of the eviction. Data that the region's nodes stored before they learned of it is outdated.
     pub at: Hlc,
-    /// Everything that the region had written up to this is known to others. Later than `at` when all its nodes began anew and
-    /// have merged in what was written there late.
+    /// Other regions have all of the region's writes up to this time. It is later than `at` once all of the region's
+    /// nodes have replaced their stores and merged their late writes.
     pub known: Hlc,
 }
 
-/// Whose stores count no more, and whose do again.
+/// The evicted regions, and the nodes that have replaced their outdated stores.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Evictions {
     /// The newest eviction of each region that has had one.
     pub regions: BTreeMap<RegionId, Eviction>,
-    /// The eviction after which each node's store began.
+    /// For each node, the time of the eviction after which its store was created.
     pub renewed: BTreeMap<NodeId, Hlc>,
 }
 
 impl Evictions {
-    /// Whether this eviction of a region is among them, or a later one.
+    /// Whether this eviction, or a later eviction of the same region, is recorded.
     pub fn has(&self, eviction: &Eviction) -> bool {
         let held = self.regions.get(&eviction.region);
         held.is_some_and(|it| it.at >= eviction.at)
     }
 
-    /// The eviction after which a node's store began; zero for none.
+    /// The time of the eviction after which a node's store was created, or zero if there is none.
     pub fn renewed(&self, node: NodeId) -> Hlc {
         self.renewed.get(&node).copied().unwrap_or(Hlc::ZERO)
     }
 
-    /// These, with what others have newer.
+    /// Merges in the newer records of `other`.
     #[must_use]
     pub fn joined(mut self, other: &Evictions) -> Evictions {
         for eviction in other.regions.values() {
@@ -76,15 +76,15 @@ impl Encode for Evictions {
     }
 }
 
-/// After which eviction of its region a node's store began.
+/// A report that a node's store was created after an eviction of its region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewed {
-    /// Which node.
+    /// The node.
     pub node: NodeId,
-    /// That of this moment.
+    /// The time of the eviction.
     pub at: Hlc,
-    /// If the node says it of itself: the late writes of its previous store are merged in. If another node says it: this store
-    /// is outdated, and every replica holds all entries that the sender has of it.
+    /// In a node's report about itself, whether it has merged the late writes of its previous store. In a report about
+    /// another node, whether this store is outdated and every replica has all of its entries that the sender has.
     pub merged: bool,
 }
 

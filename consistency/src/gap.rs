@@ -6,22 +6,23 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::limits::GAPS_MAX;
 
-/// A time in which a region acknowledged writes that are nowhere any more: the disk of its only replica is gone.
+/// A time range in which a region acknowledged writes that were lost with the disk of its only replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Gap {
-    /// Everything up to this is held by somebody.
+    /// Some replica has every write up to this time.
     pub from: Hlc,
-    /// The region wrote nothing after this and before it told of the loss.
+    /// The region wrote nothing between this time and its report of the loss.
     pub to: Hlc,
 }
 
 impl Gap {
-    /// Whether what was written at a moment may be lost.
+    /// Whether a write at this time may be lost.
     pub fn holds(&self, hlc: Hlc) -> bool {
         self.from < hlc && hlc < self.to
     }
 
-    /// Adds it to earlier ones. Of too many the two oldest become one: who saw nothing between them is told of a loss all the same.
+    /// Appends this gap to the earlier gaps. If there are too many, the two oldest are merged. A session that saw only
+    /// writes between those two is then also warned of a loss.
     pub fn add_to(self, gaps: &mut Vec<Gap>) {
         gaps.push(self);
         if gaps.len() > GAPS_MAX {

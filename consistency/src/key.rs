@@ -29,7 +29,7 @@ pub use range::{Bounds, KeyRange, Order};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct NodeId(pub u16);
 
-/// A region: the domain of latency, failure and law. Its number is its position in the topology.
+/// A region: a group of nodes in one location. Its number is its position in the topology.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct RegionId(pub u8);
 
@@ -38,11 +38,12 @@ pub struct RegionId(pub u8);
 pub struct KeyspaceId(pub u16);
 
 impl KeyspaceId {
-    /// The keyspace in which a cluster keeps its own settings. No topology names it: see [`crate::topology::Topology::system`].
+    /// The keyspace in which a cluster stores its own settings. Topology files do not list it. See
+    /// [`crate::topology::Topology::system`].
     pub const SYSTEM: KeyspaceId = KeyspaceId(u16::MAX - 1);
 }
 
-/// The cluster, as the first eight bytes of a hash of its id: carried by every peer message and token.
+/// The first eight bytes of a hash of the cluster's ID. Every peer message and token contains it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -53,70 +54,70 @@ impl ClusterId {
     }
 }
 
-/// A data piece: the rows of one keyspace whose partition keys hash to one number.
+/// A shard: the rows of one keyspace whose partition keys hash to the same index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct ShardId {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The piece of it, below the keyspace's shard count.
+    /// The shard's index, below the keyspace's shard count.
     pub index: u16,
 }
 
-/// A request the client made, as the caller's side of the core names it.
+/// The ID that the core's caller assigns to a client request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct OpId(pub u64);
 
-/// Why a key was refused. Nothing was applied.
+/// The reason why a key is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
-    /// An empty partition key names nothing.
+    /// The partition key is empty.
     #[error("the key is empty")]
     Empty,
-    /// Partition key and sort key together are over the bound.
+    /// The partition key and sort key together exceed the size limit.
     #[error("the key is {bytes} bytes long, at most {KEY_BYTES_MAX} are allowed")]
     KeyTooLong {
-        /// What was asked for.
+        /// The actual size.
         bytes: usize,
     },
-    /// The set element is over the bound.
+    /// The set element exceeds the size limit.
     #[error(
         "the element, with its field, is {bytes} bytes long, at most {ELEMENT_BYTES_MAX} are allowed"
     )]
     ElementTooLong {
-        /// What was asked for.
+        /// The actual size.
         bytes: usize,
     },
 }
 
-/// The name of one row, as its storage key. Order of bytes = order of rows.
+/// The storage key of one row. Rows sort in the byte order of their keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Row(Bytes);
 
-/// The readable parts of a row's name.
+/// The decoded parts of a row's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowParts {
-    /// Decides the shard.
+    /// The partition key, which determines the shard.
     pub partition: Bytes,
-    /// Orders rows inside a partition key; empty when the caller gave none.
+    /// The sort key, which orders the rows within a partition key. Empty if the caller gave none.
     pub sort: Bytes,
-    /// The set element, for rows of a set; for rows of a map the field, as [`Field::encode`] writes it.
+    /// For a row of a set, the element. For a row of a map, the field as encoded by [`Field::encode`].
     pub element: Option<Bytes>,
 }
 
 const HEAD: usize = 4;
 const END: [u8; 2] = [0, 1];
 
-/// The stored parts of a row's name: partition key and sort key, as escaped, and the element.
+/// The stored parts of a row's key: the escaped partition key, the escaped sort key and the element.
 type RowNameParts<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
 
 impl Row {
-    /// Before all rows, and none itself.
+    /// Sorts before all rows. It is not a valid row itself.
     pub(crate) const FIRST: Row = Row(Bytes::new());
 
-    /// Names a row in `keyspace`, which has `shards` pieces.
+    /// Builds the key of a row in `keyspace`, which has `shards` shards.
     ///
     /// # Errors
-    /// [`KeyError`] when a part is empty or over its bound.
+    /// [`KeyError`] if the partition key is empty, or if a part exceeds its size limit.
     pub fn new(
         keyspace: KeyspaceId,
         shards: u16,
@@ -164,7 +165,7 @@ impl Row {
         self.0.get(HEAD..).is_some_and(|it| it.starts_with(&END))
     }
 
-    /// Takes a row's bytes back from a message or the store; `None` when they name no row.
+    /// Wraps a storage key from a message or the store. Returns `None` if the bytes are not a valid row key.
     pub fn from_bytes(bytes: Bytes) -> Option<Row> {
         let row = Row(bytes);
         row.split().is_some().then_some(row)
@@ -194,18 +195,18 @@ impl Row {
         })
     }
 
-    /// Whether it names an element of a set, or a field of a map.
+    /// Whether the row is an element of a set or a field of a map.
     pub fn has_element(&self) -> bool {
         matches!(self.split(), Some((_, _, Some(_))))
     }
 
-    /// The field of a map that it names; `None` where it is none.
+    /// The map field that the row stores, or `None` if the row is not a field.
     pub fn field(&self) -> Option<Field> {
         Field::decode(self.split()?.2?)
     }
 
-    /// Partition key and sort key, both as escaped, and the element. Copies nothing: every name that comes in
-    /// from a peer or the store is looked at this way.
+    /// Splits the key into the escaped partition key, the escaped sort key and the element. It does not copy, because
+    /// it validates every key that comes from a peer or the store.
     fn split(&self) -> Option<RowNameParts<'_>> {
         let (partition, rest) = escaped(self.0.get(HEAD..)?)?;
         let (sort, rest) = escaped(rest)?;
@@ -218,7 +219,7 @@ impl Row {
         is_valid.then_some((partition, sort, element))
     }
 
-    /// The first storage key behind this row's elements or fields: the end of a scan over a set or a map.
+    /// The first storage key after this row's elements or fields, at which a scan of a set or a map ends.
     pub fn elements_end(&self) -> Bytes {
         let mut end = BytesMut::from(&self.0[..]);
         end.put_u8(b'e' + 1);
@@ -236,7 +237,7 @@ impl std::fmt::Debug for Row {
 }
 
 impl ShardId {
-    /// All that a keyspace may have.
+    /// The range of all possible shard IDs of a keyspace.
     pub fn all_of(keyspace: KeyspaceId) -> std::ops::RangeInclusive<ShardId> {
         let at = |index| ShardId { keyspace, index };
         at(0)..=at(u16::MAX)
@@ -248,7 +249,7 @@ impl ShardId {
         [a, b, c, d]
     }
 
-    /// The first storage key behind this shard, or `None` behind the very last one.
+    /// The first storage key after this shard, or `None` for the last possible shard.
     pub fn end(self) -> Option<[u8; HEAD]> {
         u32::from_be_bytes(self.prefix())
             .checked_add(1)
@@ -281,7 +282,7 @@ pub fn key_prefix(shard: ShardId, partition: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The beginning that the storage keys of all rows under one partition key share, of one of them; `None` when it is none.
+/// The prefix that a storage key shares with all rows of its partition key. Returns `None` if the key is invalid.
 pub fn partition_prefix(key: &[u8]) -> Option<&[u8]> {
     let (partition, _) = escaped(key.get(HEAD..)?)?;
     key.get(..HEAD + partition.len() + END.len())
@@ -309,7 +310,7 @@ fn escape(out: &mut BytesMut, part: &[u8]) {
     out.put_slice(&END);
 }
 
-/// The first escaped part, without its end, and what stands behind that.
+/// Splits off the first escaped part. Returns the part without its terminator, and the bytes after the terminator.
 fn escaped(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = 0;
     loop {
@@ -322,7 +323,7 @@ fn escaped(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Takes the escapes out of a part that has no end in it.
+/// Unescapes a part that has no terminator.
 fn unescape(part: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(part.len());
     let mut after_zero = false;

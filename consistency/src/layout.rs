@@ -23,72 +23,73 @@ use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::quorum::ReplicaSet;
 use crate::version::{Origin, Seq};
 
-/// Under which the clock's reserved bound stands.
+/// The key of the clock's reserved upper bound.
 pub const CLOCK: &[u8] = b"clock";
-/// The latest time that a majority of regions had shown when the clock's bound was written.
+/// The key of the agreed time at which the clock's bound was written: the latest time that a majority of regions had
+/// shown.
 pub const AGREED: &[u8] = b"agreed";
-/// Under which stands the newest format that every node was heard to read.
+/// The key of the newest stored format that all nodes have reported that they can read.
 pub const FORMAT: &[u8] = b"format";
-/// Under which the newest configuration stands that is known to be chosen.
+/// The key of the newest configuration that is known to be chosen.
 pub const CONFIGURATION: &[u8] = b"configuration";
-/// Under which stand this store's name, and what it promised and accepted of the next configuration.
+/// The key of this store's ID and its votes on the next configuration.
 pub const CHAIN: &[u8] = b"chain";
-/// Under which stands the newest stage of a move that this store has done.
+/// The key of the newest rebalancing stage that this store has completed.
 pub const STAGE: &[u8] = b"stage";
-/// First byte string of the keys of shards whose records are being deleted.
+/// The key prefix of the shards whose records are being deleted.
 pub const LEAVING: &[u8] = b"leaving/";
-/// First byte string of the keys under which stands where the history of a shard's logs begins.
+/// The key prefix of the positions at which each shard's change history starts.
 pub const HISTORY: &[u8] = b"history/";
 /// The key of the times before which a store that began empty has no change history. Written only in format 3.
 pub(crate) const HORIZON: &[u8] = b"horizon";
 /// The key prefix of the shards that this node could not recover after a data loss. Format 3.
 pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
-/// Under which the store sequence stands.
+/// The key of the store sequence.
 pub const SEQUENCE: &[u8] = b"sequence";
-/// Under which stands up to where the store is known to have lost nothing.
+/// The key of the point up to which the store is verified to have lost nothing.
 pub const SURE: &[u8] = b"sure";
-/// Under which stands that this store lost data, while it did and was not readmitted since.
+/// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
-/// Under which stands the incarnation of which the store was when it was readmitted.
+/// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
-/// Under which this node's own origins stand.
+/// The key of this node's own origins.
 pub const ORIGINS: &[u8] = b"origins";
-/// Under which stands up to when each peer's writes are applied.
+/// The key of the closed timestamps: the times up to which each peer's writes are applied.
 pub const SAFE: &[u8] = b"safe";
-/// Under which stands the same on the word of their neighbours.
+/// The key of the closed timestamps for which other replicas in the writers' regions have vouched.
 pub const VOUCHED: &[u8] = b"vouched";
-/// First byte string of the keys of seen peers.
+/// The key prefix of the start numbers and store sequences seen from each peer.
 pub const SEEN: &[u8] = b"seen/";
-/// First byte string of the keys of shard epochs.
+/// The key prefix of shard epochs.
 pub const EPOCH: &[u8] = b"epoch/";
-/// First byte string of the keys under which stands how far a shard's rows are copied.
+/// The key prefix of the progress of each shard's row copy.
 pub const SNAPSHOT: &[u8] = b"snapshot/";
-/// First byte string of the keys of what stands in for forgotten rows.
+/// The key prefix of the watermarks that replace each shard's garbage-collected rows.
 pub const FORGOTTEN: &[u8] = b"forgotten/";
-/// Under which stands that this store, which began after a loss, remembers what its region decided about logs.
+/// The key that exists if this store was created after a loss, but still has its region's decisions about logs.
 pub const REMEMBERS: &[u8] = b"remembers";
-/// Under which stands that what was written in an outdated store is not merged in yet.
+/// The key that exists until the late writes of an outdated store are merged.
 pub const LATE: &[u8] = b"late";
-/// First byte string of the keys of evicted regions.
+/// The key prefix of evicted regions.
 pub const EVICTED: &[u8] = b"evicted/";
-/// First byte string of the keys of the evictions after which stores began.
+/// The key prefix of the evictions after which each node's store was created.
 pub const RENEWED: &[u8] = b"renewed/";
-/// First byte string of the keys of the seals of a shard's writers.
+/// The key prefix of the seals of each shard's writers.
 pub const SEALS: &[u8] = b"seals/";
-/// First byte string of the keys of rosters.
+/// The key prefix of rosters.
 pub const ROSTER: &[u8] = b"roster/";
-/// First byte string of the keys of what this node promised of rosters.
+/// The key prefix of this node's votes on rosters.
 pub const FENCE: &[u8] = b"fence/";
-/// First byte string of the keys of log prefixes.
+/// The key prefix of log positions.
 pub const LOGS: &[u8] = b"logs/";
-/// Under which stands from where to where the conflict log goes.
+/// The key of the conflict log's start and end.
 pub const CONFLICT_LOG: &[u8] = b"extent";
 #[doc(hidden)]
 pub use CONFLICT_LOG as LEDGER;
-/// First byte string of the keys of conflicts.
+/// The key prefix of conflicts.
 const CONFLICT: &[u8] = b"c";
-/// So many shards that follow each other have the prefixes of one origin's logs in one record. Every write changes one,
-/// and the engine takes as long for a small record as for a larger one.
+/// The number of consecutive shards whose positions in one origin's logs share a record. Every write changes a
+/// position, and the storage engine takes as long to write a small record as a larger one.
 pub(crate) const LOGS_TOGETHER: u16 = 16;
 
 /// Last byte of the key of a slot's promise.
@@ -96,17 +97,17 @@ pub const PROMISED: u8 = b'p';
 /// Last byte of the key of a slot's accepted value.
 pub const ACCEPTED: u8 = b'a';
 
-/// Where stands what was seen of a peer.
+/// The key of the start number and store sequence seen from a peer.
 pub fn seen(node: NodeId) -> Bytes {
     named(&[SEEN, &node.0.to_be_bytes()])
 }
 
-/// Where stands a shard's epoch.
+/// The key of a shard's epoch.
 pub fn epoch(shard: ShardId) -> Bytes {
     named(&[EPOCH, &shard.prefix()])
 }
 
-/// Where stand the seals of a shard's writers.
+/// The key of the seals of a shard's writers.
 pub fn seals(shard: ShardId) -> Bytes {
     named(&[SEALS, &shard.prefix()])
 }
@@ -116,69 +117,69 @@ pub fn seals_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(SEALS)?)
 }
 
-/// Where stands how far the copy of a shard's rows has come.
+/// The key of the progress of a shard's row copy.
 pub fn snapshot(shard: ShardId) -> Bytes {
     named(&[SNAPSHOT, &shard.prefix()])
 }
 
-/// Where stands what stands in for a shard's forgotten rows.
+/// The key of the watermarks that replace a shard's garbage-collected rows.
 pub fn forgotten(shard: ShardId) -> Bytes {
     named(&[FORGOTTEN, &shard.prefix()])
 }
 
-/// Where stands that a shard's records are being deleted.
+/// The key that marks a shard whose records are being deleted.
 pub fn leaving(shard: ShardId) -> Bytes {
     named(&[LEAVING, &shard.prefix()])
 }
 
-/// Where stands where the history of a shard's logs begins.
+/// The key of the positions at which a shard's change history starts.
 pub fn history(shard: ShardId) -> Bytes {
     named(&[HISTORY, &shard.prefix()])
 }
 
-/// Where stands that a region was evicted.
+/// The key of a region's eviction.
 pub fn evicted(region: RegionId) -> Bytes {
     named(&[EVICTED, &[region.0]])
 }
 
-/// Where stands after which eviction a node's store began.
+/// The key of the eviction after which a node's store was created.
 pub fn renewed(node: NodeId) -> Bytes {
     named(&[RENEWED, &node.0.to_be_bytes()])
 }
 
-/// Where stands the newest roster of these replicas that is known to be chosen.
+/// The key of a replica set's newest roster that is known to be chosen.
 pub fn roster_of(of: &ReplicaSet) -> Bytes {
     named(&[ROSTER, &set(&of.nodes, of.generation)])
 }
 
-/// The same in the first generation.
+/// The same key for a replica set of generation 0.
 pub fn roster(nodes: &[NodeId]) -> Bytes {
     named(&[ROSTER, &set(nodes, 0)])
 }
 
-/// Where stands what this node promised of the rosters of these replicas.
+/// The key of this node's votes on a replica set's rosters.
 pub fn fence_of(of: &ReplicaSet) -> Bytes {
     named(&[FENCE, &set(&of.nodes, of.generation)])
 }
 
-/// The same in the first generation.
+/// The same key for a replica set of generation 0.
 pub fn fence(nodes: &[NodeId]) -> Bytes {
     named(&[FENCE, &set(nodes, 0)])
 }
 
-/// Where stands how far an origin's logs of these shards are held.
+/// The key of the positions in an origin's logs of these shards.
 pub fn log_states(shards: &RangeInclusive<ShardId>, origin: Origin) -> Bytes {
     named(&[LOGS, &log(*shards.start(), origin)])
 }
 
-/// The shards of whose logs the prefixes stand together with those of this one.
+/// The shards whose log positions share a record with those of this shard.
 pub fn shards_with(shard: ShardId) -> RangeInclusive<ShardId> {
     let place = shard.index % LOGS_TOGETHER;
     let at = |index| ShardId { index, ..shard };
     at(shard.index - place)..=at(shard.index - place + (LOGS_TOGETHER - 1))
 }
 
-/// Where stands a log entry.
+/// The key of a log entry.
 pub fn entry(shard: ShardId, origin: Origin, seq: Seq) -> Bytes {
     let mut key = [0; 18];
     key[..10].copy_from_slice(&log(shard, origin));
@@ -186,7 +187,7 @@ pub fn entry(shard: ShardId, origin: Origin, seq: Seq) -> Bytes {
     shared_copy(&key)
 }
 
-/// Where stands a conflict.
+/// The key of a conflict.
 pub fn conflict(number: u64) -> Bytes {
     named(&[CONFLICT, &number.to_be_bytes()])
 }
@@ -197,13 +198,13 @@ pub fn conflict_number(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(number.try_into().ok()?))
 }
 
-/// Where stands the number of the last conflict that a node's write of a row lost.
+/// The key of the number of the last conflict that a node's write to a row lost.
 pub fn conflict_of(row: &Row, loser: NodeId) -> Bytes {
     let name = [row.as_bytes(), &loser.0.to_be_bytes()[..]].concat();
     named(&[b"r", &xxhash_rust::xxh3::xxh3_128(&name).to_be_bytes()])
 }
 
-/// Where stands a part of a row's slot: [`PROMISED`] or [`ACCEPTED`].
+/// The key of one part of a row's slot: [`PROMISED`] or [`ACCEPTED`].
 pub fn slot(row: &Row, part: u8) -> Bytes {
     named(&[row.as_bytes(), &[part]])
 }
@@ -284,7 +285,7 @@ fn node_of(name: &[u8]) -> Option<NodeId> {
     Some(NodeId(u16::from_be_bytes(*rest)))
 }
 
-/// The name of a set of nodes.
+/// Encodes a replica set as part of a key.
 fn set(nodes: &[NodeId], generation: u64) -> Vec<u8> {
     let mut name: Vec<u8> = nodes.iter().flat_map(|it| it.0.to_be_bytes()).collect();
     if generation > 0 {
@@ -295,7 +296,7 @@ fn set(nodes: &[NodeId], generation: u64) -> Vec<u8> {
     name
 }
 
-/// A log's name: shard, node, incarnation.
+/// Encodes a log's shard, node and incarnation as part of a key.
 fn log(shard: ShardId, origin: Origin) -> [u8; 10] {
     let [a, b, c, d] = shard.prefix();
     let [e, f] = origin.node.0.to_be_bytes();
@@ -303,7 +304,7 @@ fn log(shard: ShardId, origin: Origin) -> [u8; 10] {
     [a, b, c, d, e, f, g, h, i, j]
 }
 
-/// What [`log`] named.
+/// Decodes the result of [`log`].
 fn log_of(name: &[u8; 10]) -> (ShardId, Origin) {
     let at = |i: usize| u16::from_be_bytes([name[i], name[i + 1]]);
     let shard = ShardId {
@@ -317,7 +318,7 @@ fn log_of(name: &[u8; 10]) -> (ShardId, Origin) {
     (shard, origin)
 }
 
-/// In memory of just its size: keys of what is pending are kept for a while.
+/// Concatenates the parts without spare capacity, because the keys of pending writes stay in memory for a while.
 fn named(parts: &[&[u8]]) -> Bytes {
     parts.concat().into()
 }

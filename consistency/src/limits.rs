@@ -9,71 +9,75 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Longest set element, bytes: an element is part of its row's key.
 pub const ELEMENT_BYTES_MAX: usize = 4096;
 
-/// Changes of one atomic write, at most. Their rows are read in one step, in which nobody else is served.
+/// The maximum number of changes in one atomic write. Their rows are read in one step, which blocks other requests.
 pub const ATOMIC_CHANGES_MAX: usize = 100;
 
-/// Names and values of an atomic write, bytes, together: it is one log entry, which is no longer than that of the largest value.
+/// The maximum total size of an atomic write's keys and values, in bytes. The write is one log entry, which must not be
+/// larger than the entry for the largest value.
 pub const ATOMIC_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
-/// Names and values of the registers of a bundle, bytes, together: every strong write carries all of them.
+/// The maximum total size of a bundle's sort keys and values, in bytes. Every strong write carries the whole bundle.
 pub const BUNDLE_BYTES_MAX: usize = 64 << 10;
 
-/// Concurrent values that a `multi` row takes, at most, as far as the node that writes sees. More come together where regions
-/// write apart from each other; they are kept, and nothing is added to them.
+/// The maximum number of siblings in a `multi` row, as seen by the writing node. Concurrent writes in several regions
+/// can exceed the limit. The row then keeps all siblings, but accepts no additional ones.
 pub const SIBLINGS_MAX: usize = 32;
 
-/// Bytes of them together, at most, and so the longest value of a `multi` row: what all regions write apart from each other is no
-/// more than a register may hold, so it fits wherever one does.
+/// The maximum total size of a row's siblings in bytes, and therefore of one `multi` value. Even if all regions write
+/// concurrently, the merged row is no larger than a register.
 pub const SIBLINGS_BYTES_MAX: usize = VALUE_BYTES_MAX / REGIONS_MAX;
 
-/// How far the clocks of two nodes may differ, milliseconds: each within [`CLOCK_AHEAD_MAX_MS`] of a third. What ends within
-/// this time may have been seen expired elsewhere.
+/// The maximum skew between two nodes' clocks, in milliseconds: each is within [`CLOCK_AHEAD_MAX_MS`] of a third clock.
+/// A value that expires within this time may already appear expired on another node.
 pub const CLOCKS_APART_MAX_MS: u64 = 2 * CLOCK_AHEAD_MAX_MS;
 
-/// Shortest time to live, milliseconds: what lives for less may end elsewhere before it was written.
+/// The shortest time to live, in milliseconds. A shorter-lived value could expire on another node before it was
+/// written.
 pub const TTL_MS_MIN: u64 = CLOCKS_APART_MAX_MS;
 
-/// Longest time to live, milliseconds: ten years. Whoever means longer means for ever, and a hybrid clock value holds it.
+/// The longest time to live, in milliseconds: ten years. Anything longer is effectively permanent, and this limit fits
+/// in a timestamp.
 pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 
-/// How far a remote hybrid clock may run ahead of the time that a node goes by, milliseconds.
+/// How far a remote timestamp may be ahead of this node's time, in milliseconds.
 ///
-/// Beyond it a message or token is refused: one bad clock must not drag everybody into the future. So far, too, a node's wall
-/// clock may differ from those of a majority before the node goes by theirs.
+/// A message or token beyond the limit is rejected, so that one wrong clock cannot pull all nodes into the future. If a
+/// node's wall clock differs from the clocks of a majority by more than this limit, the node uses their time instead.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 500;
 
-/// Where a clock was set back, time goes on and loses one part in so many until the clock has caught up. What lives for an hour lives
-/// for seven minutes more then.
+/// After a clock is set back, time continues but runs slower by one part in this number until the clock has caught up.
+/// A time to live of one hour then lasts seven minutes longer.
 pub const CLOCK_SLOWED: i64 = 10;
 
-/// After a start, writes wait for a majority to tell its clocks for so long at most, milliseconds: until the second heartbeat, should the
-/// first one be lost.
+/// How long writes wait after startup for a majority to report their clocks, in milliseconds. It covers the second
+/// heartbeat, in case the first is lost.
 pub const CLOCKS_HEARD_MS: u64 = HEARTBEAT_IDLE_MS + 500;
 
-/// They do not wait where the wall clock is at most so far from what the store had reserved, milliseconds: should it be wrong, others
-/// would not take what is written for no longer than that.
+/// Writes skip the startup wait if the wall clock is within this many milliseconds of the store's reserved bound. If
+/// the clock is wrong, peers then reject this node's writes for at most this long.
 pub const CLOCK_TRUSTED_MS: u64 = 10_000;
 
-/// Writes wait for a clock that is ahead by no more than this, and are refused by one that is further ahead, milliseconds.
-/// Each quick restart puts it ahead by [`CLOCK_RESERVE_MS`].
+/// Writes wait if the clock is ahead by at most this many milliseconds, and are rejected if it is further ahead. Each
+/// quick restart advances the clock by [`CLOCK_RESERVE_MS`].
 pub const CLOCK_WAITED_MS: u64 = 2000;
 
-/// How far ahead of the newest issued stamp the clock is reserved durably, milliseconds.
+/// How far the durably reserved bound is ahead of the newest issued timestamp, in milliseconds.
 ///
-/// A restart resumes at the reserved bound, so a stamp is never issued twice. Well below
-/// [`CLOCK_AHEAD_MAX_MS`]: else the peers of a node that restarts quickly would refuse its clock.
+/// A restart resumes at the reserved bound, so a timestamp is never issued twice. The value is well below
+/// [`CLOCK_AHEAD_MAX_MS`], so that peers accept the clock of a node that restarts quickly.
 pub const CLOCK_RESERVE_MS: u64 = 250;
 
-/// Strong operations combined under one ballot, at most.
+/// The maximum number of strong operations in one batch.
 pub const GROUP_OPERATIONS_MAX: usize = 32;
 
-/// Strong operations that may wait for one row at one coordinator; more are refused as overloaded.
+/// The maximum number of strong operations that wait for one row at one coordinator. Further operations are rejected as
+/// overloaded.
 pub const ROW_QUEUE_MAX: usize = 1024;
 
-/// Requests a replica holds open at once; more are refused as overloaded.
+/// The maximum number of requests in progress at one replica. Further requests are rejected as overloaded.
 pub const OPEN_REQUESTS_MAX: usize = 65_536;
 
-/// Sessions whose latest request id one strong row remembers.
+/// The number of sessions whose latest request ID a strong row records.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 
 /// The highest strong version of a row that tombstone collection removes. New rows of a shard start above the versions of its removed
@@ -91,111 +95,117 @@ pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
 /// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that one link gets: two full tables.
 pub(crate) const REQUEST_ID_LINK_BYTES_MIN: usize = 128 << 10;
 
-/// Entries in one answer to a pull, bytes. Well under the 4 MiB message bound of the wire.
+/// The maximum size of the entries in one response to a pull, in bytes. It is well below the 4 MiB message limit.
 pub const PULL_BYTES_MAX: usize = 1 << 20;
 
-/// Entries in one push, bytes, about at most (the entry that crosses the bound is still in it): with one
-/// value of [`VALUE_BYTES_MAX`] behind it well under the 4 MiB message bound of the wire.
+/// The size in bytes at which a push takes no further entries. Even if the last entry has a value of
+/// [`VALUE_BYTES_MAX`], the push is well below the 4 MiB message limit.
 pub const PUSH_BYTES_MAX: usize = 1 << 20;
 
-/// Own entries pushed to a replica of the region and not acknowledged for this long are pushed again,
-/// milliseconds. Above a slow disk's sync.
+/// The time after which a node pushes unacknowledged entries again to a replica in its region, in milliseconds. It is
+/// longer than a sync on a slow disk.
 pub const PUSH_AGAIN_MS: u64 = 100;
 
-/// Own entries of a node that wait for a majority of the region's replicas, at most; more writes are
-/// refused as overloaded. They are held in memory.
+/// The maximum number of a node's entries that wait in memory for a majority of the region's replicas. Further writes
+/// are rejected as overloaded.
 pub const UNCOMMITTED_ENTRIES_MAX: usize = 65_536;
 
-/// Bytes of those entries, about at most.
+/// The approximate maximum size of the uncommitted entries, in bytes.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
-/// Pulls under way per peer at once, to catch up.
+/// The maximum number of concurrent pulls per peer for catching up.
 pub const PULLS_PER_PEER_MAX: usize = 8;
 
-/// Pulls under way per peer at once for sessions that wait: they do not queue behind catching up.
+/// The maximum number of concurrent pulls per peer for waiting sessions. The limit is separate, so that sessions do not
+/// queue behind catch-up pulls.
 pub const SESSION_PULLS_PER_PEER_MAX: usize = 64;
 
-/// Shards per peer that are known to lag and wait for their pull; further ones are found again by a
-/// later exchange.
+/// The maximum number of lagging shards per peer that wait for a pull. A later exchange finds any further shards again.
 pub const LAGS_PER_PEER_MAX: usize = 4096;
 
-/// Pushes per peer that are remembered though others before them have not come: more than pass each other between two
-/// heartbeats of a busy peer. Further ones count with the next heartbeat.
+/// The maximum number of out-of-order pushes that are tracked per peer. A busy peer reorders fewer pushes between two
+/// heartbeats. The next heartbeat accounts for any further pushes.
 pub const EARLY_PUSHES_MAX: usize = 1024;
 
-/// What all logs of a node keep together for replicas that lack it, bytes, where nothing else is set. A node of which nobody
-/// takes anything takes no more eventual writes then.
+/// The default limit on the log entries that a node retains for lagging replicas, in bytes. At the limit, a node whose
+/// entries reach no other replica rejects eventual writes.
 pub const LOG_BYTES: u64 = 1 << 30;
 
-/// How long a log keeps entries for replicas that lack them, seconds, where nothing else is set: three days, a weekend.
+/// The default time for which a log retains entries for lagging replicas, in seconds. Three days cover a weekend.
 pub const LOG_AGE_S: u64 = 72 * 3600;
 
-/// What the entries that stay for who reads changes take at most in all keyspaces together, bytes, where nothing else is set.
+/// The default size limit of the change history across all keyspaces, in bytes.
 pub const HISTORY_BYTES: u64 = 64 << 20;
 
-/// History goes in about so many pieces: so it outlasts its time by one of them.
+/// The approximate number of segments in the change history. It is truncated by segment, so it can exceed its age limit
+/// by one segment.
 pub const HISTORY_SEGMENTS: u32 = 16;
 
-/// For so long an entry stays in history however many bytes there are, milliseconds.
+/// The minimum time for which an entry stays in the change history regardless of the size limit, in milliseconds.
 pub const HISTORY_LEAST_MS: u64 = 5000;
 
-/// What an entry of history counts for whose size a restart has forgotten, bytes.
+/// The size assumed for a history entry whose actual size is unknown after a restart, in bytes.
 pub const HISTORY_ENTRY_BYTES: u64 = 256;
 
-/// Rows with a time to live that a keyspace may have for their ends to be told: each takes some 200 bytes of memory.
+/// The maximum number of rows with a time to live in a keyspace whose change streams report expiries. Each row takes
+/// about 200 bytes of memory.
 pub const ENDS_MAX: usize = 1_000_000;
 
-/// A stable time that is so far behind is late, milliseconds: it takes two heartbeats and their ways.
+/// The lag at which a stable timestamp counts as late, in milliseconds. The normal lag is two heartbeats plus their
+/// network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 
-/// What a read of changes takes of one log at once, bytes. It has all logs of a keyspace open.
+/// The bytes that a read of changes loads from one log at a time. The value is small, because the read has all logs of
+/// a keyspace open.
 pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
 
-/// Shards whose logs are looked at in one step, to drop what they need not hold.
+/// The number of shards that one step checks for log truncation.
 pub const LOGS_LOOKED_AT: usize = 256;
 
 /// Kept for programs of version 0.1.0 that name it.
 #[deprecated(note = "nodes do not use this constant")]
 pub const AGREED_MS: u64 = 10_000;
 
-/// For so long at least a deletion is remembered, milliseconds: longer than a backup restored at home, a retried request or
-/// a page of rows may be under way.
+/// The minimum time for which a tombstone is kept, in milliseconds. It is longer than a restore into the same cluster,
+/// a retried request or a page of rows may be in flight.
 pub const DELETED_MS: u64 = 600_000;
 
-/// How often a replica looks for deleted rows that may be forgotten, milliseconds.
+/// The interval between searches for collectable tombstones, in milliseconds.
 pub const COLLECT_LOOK_MS: u64 = 500;
 
-/// Pause before it goes on within a shard, milliseconds: five thousand rows a second, a hundredth of the driver's time.
+/// The pause before a search continues within a shard, in milliseconds. It allows 5,000 rows a second, or 1% of the
+/// driver's time.
 pub const COLLECT_STEP_MS: u64 = 50;
 
-/// Shards that it goes through each time, at most: others lead the collection there, or are away.
+/// The maximum number of shards that one search visits. Many are skipped, because another replica leads their
+/// collection or is unreachable.
 pub const COLLECT_SHARDS_LOOKED: usize = 64;
 
-/// Rows looked at each time, in bytes; each counts for [`COLLECT_ROW_BYTES`] more.
+/// The bytes of rows that one search reads. Each row counts as [`COLLECT_ROW_BYTES`] more than its size.
 pub const COLLECT_BYTES_SEEN: usize = 1 << 16;
 
-/// What looking at a row costs beside its bytes, and at a shard beside its rows.
+/// The fixed cost of visiting a row or a shard in a search, in bytes.
 pub const COLLECT_ROW_BYTES: usize = 256;
 
-/// Rows that one collection forgets.
+/// The maximum number of tombstones that one collection removes.
 pub const COLLECT_ROWS_MAX: usize = 256;
 
-/// Deletions that the strong register is told of in one step.
+/// The maximum number of deletions that one step absorbs into strong values.
 pub const COLLECT_ABSORBED_MAX: usize = 16;
 
-/// So often the same deleted rows are looked at again at once, because votes on them were brought in order.
+/// How many times a search immediately revisits the same tombstones after it has reconciled their votes.
 pub const COLLECT_TRIES_MAX: u8 = 32;
 
-/// For so long one replica of a shard sees to its deleted rows, then the next, milliseconds.
+/// How long one replica leads a shard's tombstone collection before the next replica takes over, in milliseconds.
 pub const COLLECT_TURN_MS: u64 = 2000;
 
-/// How long a replica has for a step of a collection before it is asked again, milliseconds.
+/// How long a replica may take for one step of a collection before the request is repeated, in milliseconds.
 pub const COLLECT_AGAIN_MS: u64 = 2000;
 
-/// A collection that took longer is given up, milliseconds.
+/// The time after which a collection is abandoned, in milliseconds.
 pub const COLLECT_ROUND_MS: u64 = 30_000;
 
-/// Who holds a part of a quota and did not give it is asked again after this long, milliseconds.
+/// The time after which an unanswered request for a quota share is repeated, in milliseconds.
 pub const SHARES_AGAIN_MS: u64 = 1000;
 
 /// Time between a change of a quota and the check whether its shares need spreading, in milliseconds. One check covers all changes
@@ -214,143 +224,151 @@ pub(crate) const SPREAD_SCAN_BYTES: usize = 16 * 1024;
 /// Shards that one maintenance step scans for quota rows, because an empty shard also costs a read.
 pub(crate) const SPREAD_SCAN_SHARDS: usize = 64;
 
-/// How long a peer that sends a shard's rows may take for a page before others are asked for the next one, milliseconds.
+/// How long a peer may take to send a page of rows before the next page is requested from other peers, in milliseconds.
 pub const TRANSFER_ROWS_MS: u64 = 10_000;
 #[doc(hidden)]
 pub use TRANSFER_ROWS_MS as SNAPSHOT_PAGE_MS;
 
-/// Slots that are dropped in one step before votes are taken over, at most.
+/// The maximum number of slots that one step drops before a node copies votes.
 pub const SLOTS_DROPPED_AT_ONCE: usize = 8192;
 
-/// Times in which a region may have lost writes that are told apart. Of more the oldest are told as one.
+/// The maximum number of separate time ranges of lost writes. Beyond it, the oldest ranges are merged.
 pub const GAPS_MAX: usize = 8;
 
-/// How long everything goes to each node directly after a value that went over relays was not accepted in time,
-/// milliseconds.
+/// How long a node bypasses relays after a relayed value was not accepted in time, in milliseconds.
 pub const RELAYS_SHUNNED_MS: u64 = 10_000;
 
-/// Groups of shards a version-vector exchange is narrowed down to before vectors are sent.
+/// The number of shard groups in a version-vector exchange. Vectors are sent only for the groups whose digests differ.
 pub const EXCHANGE_GROUPS: usize = 16;
 
-/// Shards whose vectors go into one exchange answer, at most.
+/// The maximum number of shards in one exchange response.
 pub const EXCHANGE_SHARDS_MAX: usize = 512;
 
-/// Prefixes in one exchange answer, about at most (the shard that crosses the bound is still in it): a
-/// shard has one for every origin that ever wrote to it.
+/// The number of prefixes at which an exchange response takes no further shards. A shard has one prefix for every
+/// origin that ever wrote to it.
 pub const EXCHANGE_PREFIXES_MAX: usize = 16_384;
 
-/// Rows one page of a scan holds, at most.
+/// The maximum number of rows in one page of a scan.
 pub const SCAN_ROWS_MAX: usize = 1000;
 
-/// Bytes one page of a scan holds, about at most (the row that crosses the bound is still in it).
+/// The size in bytes at which a page of a scan takes no further rows.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
 
-/// Rows that one page of a scan looks at, at most: deleted ones are not shown, but have to be read.
+/// The maximum number of rows that one page of a scan reads, including tombstones, which it does not return.
 pub const SCAN_VISITED_MAX: usize = 2 * SCAN_ROWS_MAX;
 
-/// Nodes of each region that decide the next configuration.
+/// The number of configuration voters in each region.
 pub const DECIDERS_PER_REGION: usize = 3;
 
-/// About so long an attempt to decide the next configuration may take before another one begins, milliseconds.
+/// The approximate timeout of one attempt to decide the next configuration, in milliseconds.
 pub const CHAIN_ATTEMPT_MS: u64 = 2000;
 
-/// For so long a node tries to have an eviction or a gap decided, milliseconds.
+/// How long a node tries to add an eviction or a gap to the configuration, in milliseconds.
 pub const PROPOSED_FOR_MS: u64 = 5000;
 
-/// About so long after its ballot was refused a node tries again, milliseconds.
+/// The approximate pause before a node retries after its ballot for a configuration was rejected, in milliseconds.
 pub const CHAIN_REFUSED_MS: u64 = 600;
 
-/// Messages under a configuration that is not known yet which a node keeps until it is. More are dropped.
+/// The maximum number of messages that a node buffers until it learns their configuration version. Further messages are
+/// dropped.
 pub const EARLY_MESSAGES_MAX: usize = 128;
 
-/// How often a node looks at its part in a move, milliseconds.
+/// The interval at which a node checks its progress in a move, in milliseconds.
 pub const MOVE_STEP_MS: u64 = 50;
 
-/// A move does without nodes, where it can, that have not been reachable for so long, milliseconds. That begins its stage anew, which a
-/// quick restart is not worth.
+/// How long a node must be unreachable before a move may continue without it, in milliseconds. That restarts the stage,
+/// so a quick restart of the node should not trigger it.
 pub const ABSENT_AFTER_MS: u64 = 3000;
 
-/// When all nodes have done a stage, each decider leaves the one before it so long to propose the next, milliseconds.
+/// Once all nodes have completed a stage, how long each configuration voter waits for the preceding voter to propose
+/// the next stage, in milliseconds.
 pub const STAGE_TURN_MS: u64 = 1500;
 
-/// So much a node copies for a move, unless an operator names another rate: the disks and links that it takes are serving clients.
+/// The default rate at which a node copies data during a move. It is limited because the same disks and links serve
+/// clients.
 pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
     std::num::NonZeroU64::new(32_000_000).expect("not 0");
 
-/// A copy makes up for so long in which nothing came, milliseconds: after each pause for its rate it waits a round trip.
+/// The idle time for which a rate-limited copy may catch up, in milliseconds. It compensates for the round trip that
+/// follows each pause.
 pub const COPY_MADE_UP_MS: u64 = 500;
 
-/// Shards of which a node asks the other replicas at once.
+/// The maximum number of shards whose state a node requests from other replicas at once.
 pub const TRANSFER_SHARDS_MAX: usize = 64;
 #[doc(hidden)]
 pub use TRANSFER_SHARDS_MAX as HANDOVERS_PER_PEER_MAX;
 
-/// A page of their votes, bytes, about at most (the record that crosses the bound is still in it).
+/// The size in bytes at which a page of votes takes no further records.
 pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
 #[doc(hidden)]
 pub use TRANSFER_PAGE_BYTES as HANDOVER_BYTES_MAX;
 
-/// Such a page is asked for again after this time, milliseconds.
+/// The time after which a request for a page of votes is repeated, in milliseconds.
 pub const TRANSFER_AGAIN_MS: u64 = 2000;
 
-/// The same after a loss, when all votes come: longer than what is under way takes over a slow link.
+/// The retry interval for a page of votes after a data loss, in milliseconds. All votes are copied then, so the
+/// interval must cover the pages in flight on a slow link.
 pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
 #[doc(hidden)]
 pub use LOST_VOTES_AGAIN_MS as HANDOVER_AGAIN_MS;
 
-/// The same where a node's own entries have to come back first.
+/// The retry interval for a page of votes while a node is still fetching its own log entries, in milliseconds.
 pub const OWN_LOGS_AGAIN_MS: u64 = 500;
 #[doc(hidden)]
 pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
 
-/// Rows that a node proposes anew at once, since it could not take over their votes.
+/// The maximum number of rows that a node proposes again at once because it could not copy their votes.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;
 
-/// It waits at least so long before that, milliseconds. As a rule it has promised more to an operation that is under way, whose value
-/// it is about to accept, and which every new replica that proposed would outbid.
+/// The minimum wait before a node proposes such a row, in milliseconds. Usually the node has promised a higher ballot
+/// to an operation in progress, and is about to accept its value. A proposal from each new replica would preempt that
+/// operation.
 pub const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
 
-/// Records of shards that a node holds no more which it deletes in one step.
+/// The number of records that one step deletes from shards that have left the node.
 pub const DELETED_AT_ONCE: usize = 1024;
 
-/// Ended logs that all rosters together may name: a heartbeat carries them whole, and has to fit into one message of 4 MiB.
+/// The maximum number of ended logs in all rosters together. A heartbeat carries whole rosters, and must fit in a 4 MiB
+/// message.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 
-/// Who takes a page of rows looks at one own row more than the page has for so many bytes that a page may have.
+/// Limits the local rows that a replica reads to apply a page of rows. Besides the rows in the page, it reads one row
+/// for every this many bytes of the page size limit.
 pub const TRANSFER_ROW_BYTES: usize = 128;
 
-/// Heartbeat interval while nobody waits, milliseconds.
+/// The heartbeat interval while no request is waiting, in milliseconds.
 pub const HEARTBEAT_IDLE_MS: u64 = 1000;
 
-/// How long writes wait at a start for peers to say what they saw of earlier ones, milliseconds. Where nobody does they begin a new
-/// log, which all replicas remember.
+/// How long writes wait at startup for peers to confirm the store, in milliseconds. After that, the node starts new
+/// logs, which all replicas must then track.
 pub const START_ANSWERED_MS: u64 = 2000;
 
-/// How often a node does its housekeeping, milliseconds.
+/// The interval of background maintenance, in milliseconds.
 pub const UPKEEP_MS: u64 = 1000;
 
-/// The same while it gets back what it lost: it serves little until then.
+/// The maintenance interval while a node recovers lost data, in milliseconds. It is shorter because the node serves few
+/// requests until it has recovered.
 pub const UPKEEP_LOST_MS: u64 = 100;
 
-/// Heartbeat interval towards a peer at which somebody waits, milliseconds.
+/// The heartbeat interval toward a peer at which a request is waiting, in milliseconds.
 pub const HEARTBEAT_BUSY_MS: u64 = 20;
 
-/// Own logs that one heartbeat states, about at most (the shard that crosses the bound is still in it): some 25 bytes each, well
-/// under the 4 MiB message bound of the wire. Where there are more, the next heartbeat goes on.
+/// The number of logs at which a heartbeat takes no further shards, and leaves the rest to the next heartbeat. At about
+/// 25 bytes per log, a heartbeat is well below the 4 MiB message limit.
 pub const HEARTBEAT_LOGS_MAX: usize = 1 << 15;
 
 /// How long a peer that asked for fast heartbeats keeps getting them, milliseconds.
 pub const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
 
-/// Shortest time between two records of up to when each peer's writes are known, milliseconds. They go
-/// with batches that are written anyway.
+/// The minimum interval between two writes of the closed timestamps, in milliseconds. They are added to batches that
+/// are written anyway.
 pub const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
 
-/// A peer not heard of for this long does not count as reachable, milliseconds.
+/// The time without a message after which a peer counts as unreachable, in milliseconds.
 pub const PEER_SILENT_MS: u64 = 3500;
 
-/// Shortest time a session request waits locally where waiting is predicted to be sooner, before it is
-/// forwarded all the same, milliseconds. It waits twice the predicted time where that is longer.
+/// The minimum time for which a session request waits locally before it is forwarded, in milliseconds. It applies if
+/// waiting is predicted to be faster than forwarding. The request waits for twice the predicted time if that is longer.
 pub const SESSION_WAIT_MIN_MS: u64 = 100;
 
 /// One attempt of a strong operation lasts this many round trips to its quorum before a new ballot.
@@ -359,73 +377,78 @@ pub const ATTEMPT_ROUND_TRIPS: u32 = 3;
 /// One attempt of a strong operation lasts at least this long, milliseconds.
 pub const ATTEMPT_MS_MIN: u64 = 400;
 
-/// A group that is delegated or handed over is proposed anew a quarter beyond the time that it should take, and this
-/// much more, milliseconds: syncs, and what a busy machine adds.
+/// The margin for syncs and CPU load in the timeout of a delegated or combined batch, in milliseconds. The batch is
+/// proposed again after 1.25 times its expected duration plus this margin.
 pub const DELEGATE_HEDGE_MS: u64 = 50;
 
-/// A group travels to a delegate with the value that its proposer holds and comes back with another: above this many
-/// bytes of both it is prepared instead, which sends the new value alone. Far below the bound of a message.
+/// The size limit for delegation, in bytes. A delegated batch carries the old value to the delegate and the new value
+/// back. If the two exceed this limit, the batch uses the prepare phase, which sends only the new value. It is far
+/// below the message limit.
 pub const DELEGATE_BYTES_MAX: usize = 256 << 10;
 
-/// Delegations in a row that a replica did not answer in time before it is shunned.
+/// The number of consecutive delegations that a replica may miss before proposers avoid it.
 pub const DELEGATE_MISSES_MAX: u8 = 2;
 
-/// A replica that did not answer its last delegations in time is handed none for this long, milliseconds.
+/// How long a proposer avoids a replica that missed its last delegations, in milliseconds.
 pub const DELEGATE_SHUNNED_MS: u64 = 5000;
 
-/// A group that is delegated through several replicas may take so much longer for each further one, milliseconds: it syncs
-/// on the way there and on the way back.
+/// The additional time allowed for each further replica on a delegation route, in milliseconds. Each replica syncs once
+/// in each direction.
 pub const DELEGATE_STEP_MS: u64 = 20;
 
-/// A contended row's operations go to the coordinator whose ballots won it for this long after it last did,
-/// milliseconds; then they are proposed where they are asked for, which takes fewer round trips when nobody else asks.
+/// How long a contended row's operations go to its owner, the coordinator whose ballots last won the row, in
+/// milliseconds. After that, each node proposes its own operations again, which takes fewer round trips without
+/// contention.
 pub const OWNER_KEPT_MS: u64 = 2000;
 
-/// Owners whose round trips to their quorums fall into the same step of so many milliseconds are as near as each other.
+/// The granularity with which owners are ranked by their round-trip time to a quorum, in milliseconds.
 pub const OWNER_RANK_MS: u128 = 10;
 
-/// An owner that others wait for tries again at once so many times when it is refused; then it pauses like anybody else.
+/// How many times an owner for which other nodes wait retries immediately after a rejection. After that, it backs off
+/// like any other proposer.
 pub const OWNER_ATTEMPTS_MAX: u32 = 16;
 
-/// An owner that answers otherwise is asked so many times for the same group before it is proposed where it was asked for:
-/// who goes on without it gets in its way.
+/// How many times a node sends the same batch to a responsive owner before it proposes the batch itself. Its own
+/// proposal would compete with the owner's ballots.
 pub const OWNER_ASKED_MAX: usize = 2;
 
-/// Rows whose owner is remembered, at most.
+/// The maximum number of rows whose owner a node tracks.
 pub const OWNERS_MAX: usize = 4096;
 
-/// Groups of one row that a coordinator may have handed to the row's owner at once; what comes by meanwhile goes out
-/// together with the next one.
+/// The maximum number of batches per row that a coordinator has in flight to the row's owner. Operations that arrive in
+/// the meantime join the next batch.
 pub const GROUPS_AWAY_MAX: usize = 4;
 
-/// So many of them go at once; further ones wait a part of the way there and back, so that what comes by together goes
-/// out together.
+/// The number of batches that are sent to the owner without delay. Further batches wait for part of a round trip, so
+/// that operations that arrive together share a batch.
 pub const GROUPS_AWAY_AT_ONCE: usize = 2;
 
-/// Groups that a value remembers of each proposer, and by how many a group may be behind the oldest one that its
-/// coordinator has under way: a row's next group waits otherwise.
+/// The number of batches per proposer that a strong value records. A row's next batch waits if it would be this far
+/// ahead of the coordinator's oldest batch in flight.
 pub const GROUPS_KEPT_MAX: usize = 16;
 
-/// Groups of other coordinators under one ballot, and waiting for the next, at most; more go unanswered, and are proposed
-/// where they were asked for. A node has up to [`GROUPS_AWAY_MAX`] there.
+/// The maximum number of other coordinators' batches under one ballot, and waiting for the next ballot. Further batches
+/// get no response, so their coordinators propose them. Each node contributes up to [`GROUPS_AWAY_MAX`].
 pub const HANDED_MAX: usize = 256;
 
-/// How long a group of another coordinator goes out with new ballots, milliseconds: longer than its coordinator waits for
-/// an answer.
+/// How long an owner retries another coordinator's batch with new ballots, in milliseconds. It is longer than that
+/// coordinator waits for a response.
 pub const HANDED_FOR_MS: u64 = 3000;
 
-/// Values that a group writes, bytes, about at most (the operation that crosses the bound is still in it): it has to fit
-/// into one message with the value it rests on, well under the 4 MiB message bound of the wire.
+/// The size of written values at which a batch takes no further operations, in bytes. The batch and its base value must
+/// stay well below the 4 MiB message limit.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// Longest group that is handed to another coordinator, bytes, with what its node has applied: a group of the largest kind.
+/// The maximum size of a batch that is sent to another coordinator, including the sender's eventual state, in bytes.
+/// The largest possible batch fits.
 pub const COMBINE_BYTES_MAX: usize = 13 << 18;
 
-/// Rows whose next ballot is kept, at most: those written last. Without it a write takes a round trip more.
+/// The maximum number of rows with a reserved ballot. The most recently written rows keep theirs, and a write to any
+/// other row takes one more round trip.
 pub const KEPT_ROWS_MAX: usize = 16_384;
 
-/// A ballot that was kept for longer serves no more, milliseconds: somebody else may have written the row where this node
-/// did not hear of it, and a refusal costs more than to ask.
+/// The lifetime of a reserved ballot, in milliseconds. After that, another node may have written the row unnoticed, and
+/// a rejection costs more than a prepare phase.
 pub const KEPT_FOR_MS: u64 = 60_000;
 
 /// Longest pause between two attempts of a strong operation, milliseconds.
@@ -434,82 +457,87 @@ pub const BACKOFF_MS_MAX: u64 = 2000;
 /// Round trip assumed towards a peer that was not measured yet, milliseconds.
 pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 
-/// An accepted value not known chosen for this long is recovered by its acceptor, milliseconds.
+/// The time after which an acceptor recovers an accepted value that is not known to be chosen, in milliseconds.
 pub const RECOVERY_AFTER_MS: u64 = 2000;
 
-/// Rows whose unsettled state is looked at per tick.
+/// The number of unsettled rows that are checked per tick.
 pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 
-/// Slots of earlier starts that are looked at in one step, for accepted values that nobody finished: below a millisecond.
+/// The number of slots that one step scans for unsettled values from before a restart. The step takes less than a
+/// millisecond.
 pub const RECOVERY_SLOTS_LOOKED: usize = 256;
 
 /// Pause between two such steps, milliseconds: some ten thousand slots a second.
 pub const RECOVERY_SLOTS_MS: u64 = 20;
 
-/// Deadline of a request that names none, milliseconds.
+/// The deadline of a request that does not specify one, in milliseconds.
 pub const DEADLINE_DEFAULT_MS: u64 = 5000;
 
-/// Longest deadline a request may name, milliseconds.
+/// The longest deadline that a request may specify, in milliseconds.
 pub const DEADLINE_MAX_MS: u64 = 60_000;
 
-/// Regions a cluster may have: one clock value each in every session token.
+/// The maximum number of regions in a cluster. A session token has one timestamp per region.
 pub const REGIONS_MAX: usize = 16;
 
-/// How often a node looks after the seals of its region, milliseconds: a part of the times below.
+/// The interval at which a node checks the seals of its region, in milliseconds. It is a fraction of the timeouts
+/// below.
 pub const SEAL_LOOK_MS: u64 = 100;
 #[doc(hidden)]
 pub use SEAL_LOOK_MS as ROSTER_LOOK_MS;
 
-/// A replica of the region whose link is down for this long is taken for dead, milliseconds. Longer than a restart of
-/// the link alone.
+/// How long the link to a replica in the same region must be down before the replica is presumed dead, in milliseconds.
+/// It is longer than a reconnect takes.
 pub const REPLICA_GONE_MS: u64 = 500;
 
-/// A replica of the region that says nothing for this long is taken for dead, milliseconds: two heartbeats.
+/// How long a replica in the same region must be silent before it is presumed dead, in milliseconds: two heartbeats.
 pub const REPLICA_SILENT_MS: u64 = 2 * HEARTBEAT_IDLE_MS;
 
-/// Who heard a replica of the region within this time has nobody close it, milliseconds: a heartbeat.
+/// A node that heard from a writer within this many milliseconds (one heartbeat) does not let other nodes close the
+/// writer's logs.
 pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 
-/// Each further replica of a region waits so much longer before it proposes a roster, milliseconds: so that as a rule one
-/// does.
+/// The additional delay before each further replica of a region proposes a seal or roster, in milliseconds. Usually
+/// only one replica then proposes.
 pub const SEAL_TURN_MS: u64 = 200;
 #[doc(hidden)]
 pub use SEAL_TURN_MS as ROSTER_TURN_MS;
 
-/// A proposal of a seal that is not decided by then is made anew, milliseconds. Entries that came by meanwhile stay.
+/// The time after which an undecided seal is proposed again, in milliseconds. Entries that arrived in the meantime are
+/// kept.
 pub const SEAL_ATTEMPT_MS: u64 = 500;
 #[doc(hidden)]
 pub use SEAL_ATTEMPT_MS as ROSTER_ATTEMPT_MS;
 
-/// Shards of which one attempt seals a writer's logs, at most: its messages name them all.
+/// The maximum number of shards in one attempt to seal a writer's logs. The attempt's messages list all of them.
 pub const SEAL_SHARDS_MAX: usize = 2048;
 
-/// Values that lost to concurrent writes, all together with what is said of them, bytes: about at most.
+/// The approximate maximum size of the conflict log, including metadata, in bytes.
 pub const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;
 
-/// How long such a value is kept, milliseconds: a week, so that nobody has to look after it on a Sunday.
+/// How long the conflict log keeps a value, in milliseconds. With a week, operators do not have to check it on
+/// weekends.
 pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// So many of them are dropped in one step at most, when there are too many or they are too old.
+/// The maximum number of conflicts that one step drops when the conflict log exceeds its size or age limit.
 pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 
 /// Conflicts that one step checks for keyspaces that have left the region. The limit keeps the step short.
 pub(crate) const CONFLICTS_SWEPT_AT_ONCE: usize = 1024;
 
-/// Coded symbols of a sketch that are kept up to date whenever a row is written: enough to find some 700 differing items
-/// without going through all rows. Twice as many would make each write dearer by a tenth of what the first ones cost.
+/// The number of sketch symbols that are updated with every write. They can find about 700 differing items without a
+/// scan of all rows. Doubling the number would add a tenth to their cost per write.
 pub const SKETCH_KEPT_SYMBOLS: u32 = 1024;
 
 /// Coded symbols in one message, at most: 17 bytes each, well under the 4 MiB message bound of the wire.
 pub const SKETCH_MESSAGE_SYMBOLS_MAX: u32 = 1 << 15;
 
-/// Rows that are read in one step to compare them with a peer's, at most: about a millisecond.
+/// The maximum number of rows that one step reads for a comparison with a peer. The step takes about a millisecond.
 pub const REPAIR_STEP_ROWS: usize = 256;
 
-/// Shards that such a step goes through, at most: many are empty.
+/// The maximum number of shards that such a step visits, because many are empty.
 pub const REPAIR_STEP_SHARDS: usize = 16;
 
-/// Bytes of such rows, about at most (the row that crosses the bound is still in it).
+/// The size in bytes at which such a step reads no further rows.
 pub const REPAIR_STEP_BYTES: usize = 64 << 10;
 
 /// The longest pause between two such steps, in milliseconds: 2,560 rows a second. Large data shortens the pause.
@@ -518,56 +546,61 @@ pub const REPAIR_STEP_MS: u64 = 100;
 /// The shortest such pause, which also applies while an operator waits for the outcome: a tenth of the driver's time.
 pub const REPAIR_STEP_URGENT_MS: u64 = 10;
 
-/// How long after a start, and after all rows were compared, they are compared again, milliseconds.
+/// The pause between startup or the end of a full comparison and the next full comparison, in milliseconds.
 pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
 
-/// Neighbouring shards are compared together while their logs have had no more entries than this: each comparison costs a few
-/// hundred bytes though nothing differs, and takes the longer the more rows there are, while others are written.
+/// Adjacent shards are compared together while their logs have had at most this many entries. Each comparison costs a
+/// few hundred bytes even if nothing differs, but a larger one takes longer while rows continue to change.
 pub const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
 
-/// Rows that differed and are remembered by name, of each peer.
+/// The number of differing rows per peer whose keys are recorded.
 pub const REPAIR_ROWS_NAMED: usize = 20;
 
 /// Comparisons that a replica leads at once.
 pub const REPAIRS_AT_ONCE: usize = 4;
 
-/// Comparisons that a replica takes part in at once for others, at most: each has its symbols in memory, 260 KB.
+/// The maximum number of comparisons that a replica serves for other replicas at once. Each keeps 260 kB of symbols in
+/// memory.
 pub const REPAIRS_ANSWERED_MAX: usize = 16;
 
-/// Shards are not compared while one replica has applied more entries than this beyond the other: they come by themselves, and
-/// every row of theirs would differ.
+/// Shards are not compared while one replica is more than this many entries ahead of the other. Replication will
+/// deliver those entries, and each of their rows would appear as a difference.
 pub const REPAIR_LAG_MAX: u64 = 1000;
 
-/// A comparison that can not be made is tried again after so long, milliseconds: a peer that was just connected, or is catching up.
+/// The pause before a comparison is retried, in milliseconds, for example because the peer has just connected or is
+/// catching up.
 pub const REPAIR_AGAIN_MS: u64 = 1000;
 
-/// How often it is tried again before it is left to the next time.
+/// How many times a comparison is retried before it is postponed to the next pass.
 pub const REPAIR_TRIES_MAX: u8 = 10;
 
-/// Who does not answer within a comparison for so long, and four times as long as the rows took to be read, is given up,
-/// milliseconds.
+/// How long a comparison waits for a response before it is abandoned, in milliseconds. Four times the time that it took
+/// to read the rows is added.
 pub const REPAIR_SILENT_MS: u64 = 10_000;
 
-/// Coded symbols that begin the answer to a comparison: enough for some ten rows that differ, and not much where none does.
+/// The number of symbols in the first response to a comparison. They can find about ten differing rows, and cost little
+/// if no row differs.
 pub const REPAIR_SYMBOLS_FIRST: u32 = 23;
 
-/// Coded symbols of one comparison, at most: enough for some 5 000 rows that differ. With more, all rows are sent.
+/// The maximum number of symbols in one comparison, which can find about 5,000 differing rows. If more rows differ, all
+/// rows are sent.
 pub const REPAIR_SYMBOLS_MAX: u32 = 1 << 13;
 
-/// Damaged rows that are remembered to be fetched from a peer; further ones are met again.
+/// The maximum number of damaged rows that are queued to be fetched from a peer. Further rows are queued when they are
+/// read again.
 pub const DAMAGED_ROWS_MAX: usize = 4096;
 
-/// Damaged rows that are asked for at once.
+/// The number of damaged rows that are requested at once.
 pub const DAMAGED_ROWS_ASKED: usize = 64;
 
-/// How often damaged rows are asked for, milliseconds.
+/// The interval between requests for damaged rows, in milliseconds.
 pub const DAMAGED_ROWS_MS: u64 = 1000;
 
-/// Coded symbols of one sketch, at most: enough to find some 190 000 differing items. Whoever decodes them holds up to 40 MB
-/// meanwhile, even if they are damaged; with more differences whole shards are cheaper to send.
+/// The maximum number of symbols in one sketch, which can find about 190,000 differing items. Decoding them takes at
+/// most 40 MB, even if they are damaged. With more differences, it is cheaper to send whole shards.
 pub const SKETCH_SYMBOLS_MAX: u32 = 1 << 18;
 
-// The names that version 0.1.0 had for some.
+// The names that some of these constants had in version 0.1.0.
 #[doc(hidden)]
 pub use {
     CLOSED_TIMESTAMPS_STORE_MS as SAFE_TIMES_STORE_MS, CONFLICT_LOG_AGE_MS as LEDGER_AGE_MS,

@@ -49,81 +49,85 @@ pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 
-/// A message with what every one carries.
+/// A message, with the header fields that all messages have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Envelope {
-    /// The sender's cluster; another one's messages are dropped.
+    /// The sender's cluster. Messages from other clusters are dropped.
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// Which of its starts the sender is in; older ones are fenced by an answered start.
+    /// The sender's start number, which increases with each restart. Once a peer has answered a start, it drops
+    /// messages from earlier starts.
     pub start: u64,
     /// The sender's incarnation.
     pub incarnation: u32,
-    /// The sender's store sequence; that of its first unanswered start while it asks what it may have lost.
-    /// Durable when the message carries a vote, is a heartbeat, or tells of the sender's log.
-    /// In a message of the strong register, it is the sequence of the newest write that the message depends on.
+    /// The sender's store sequence. While the sender checks for data loss at startup, it is the sequence at its first
+    /// unanswered start.
+    ///
+    /// The sequence is durable if the message is a vote or a heartbeat, or describes the sender's log. In a message of
+    /// the strong register, it is the sequence of the newest write that the message depends on.
     pub store_sequence: u64,
-    /// The version of the sender's configuration; 0 before the first. Who knows none as new does not read the message.
+    /// The sender's configuration version, or 0 before the first. A receiver does not process the message until it
+    /// knows this version.
     pub configuration: u64,
     /// The sender's clock.
     pub hlc: Hlc,
-    /// Who else of the receiver's region is to get the message from it.
+    /// The other nodes in the receiver's region to which the receiver must relay the message.
     pub also: Vec<Receiver>,
-    /// What it says.
+    /// The message.
     pub message: Message,
 }
 
-/// Somebody to whom a message is handed on.
+/// A node to which a message is relayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receiver {
-    /// Who.
+    /// The recipient.
     pub node: NodeId,
-    /// If it is a push: the place of it among those to this node.
+    /// For a push, its position among the pushes to this node.
     pub place: Option<Place>,
 }
 
-/// A vote's or proposal's place: which row, in which epoch, in which conversation.
+/// Identifies the row, shard epoch and round of a proposal or a vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Vote {
     /// The row.
     pub row: Row,
-    /// The shard epoch it was asked for or given in.
+    /// The shard epoch in which the vote was requested or given.
     pub epoch: ShardEpoch,
-    /// The asker's number for the conversation; repeated by the answer.
+    /// The requester's number for the round. The response repeats it.
     pub round: u64,
 }
 
-/// The end of what a node had written to a shard, as of a moment.
+/// A claim about where a node's logs of a shard ended at a given time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Statement {
-    /// Whose entries.
+    /// The node that wrote the entries.
     pub node: NodeId,
-    /// Every entry that node wrote to the shard with a clock up to this ...
+    /// The time up to which the statement is complete.
     pub hlc: Hlc,
-    /// ... is among these prefixes of its origins' logs.
+    /// The log prefixes that contain every entry that the node wrote to the shard up to `hlc`.
     pub ends: Vec<(Origin, Seq)>,
-    /// Whoever knows no roster of that node's region as new as this must not believe it.
+    /// A receiver must ignore the statement unless it knows at least this roster version of the node's region.
     pub roster: Version,
 }
 
 /// A run of consecutive entries of one origin's log, as stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// Whose log.
+    /// The origin of the log.
     pub origin: Origin,
-    /// The seq of the first entry.
+    /// The sequence number of the first entry.
     pub first: Seq,
     /// The entries' stored records.
     pub entries: Vec<Bytes>,
 }
 
-/// How far one replica holds one origin's log of a shard.
+/// A replica's position in one origin's log of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
-    /// Whose log.
+    /// The origin of the log.
     pub origin: Origin,
-    /// All entries up to this one are held, durably and committed.
+    /// The replica has stored all entries up to this one durably, and they are committed.
     pub seq: Seq,
 }
 
@@ -135,136 +139,138 @@ impl Prefix {
     }
 }
 
-/// How far one replica has applied one origin's log of a shard.
+/// The last entry of one origin's log of a shard that a replica has applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {
-    /// Whose log.
+    /// The origin of the log.
     pub origin: Origin,
     /// All entries up to this one are applied, durably.
     pub seq: Seq,
-    /// The clock of that one.
+    /// The timestamp of that entry.
     pub hlc: Hlc,
 }
 
 /// A page of a shard's rows: see `replica/membership/transfer/rows.rs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
-    /// Which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The rows are those behind this storage key; empty for the first page.
+    /// The page contains the rows after this storage key. Empty for the first page.
     pub after: Bytes,
     /// The rows, in order, with their stored records.
     pub rows: Vec<(Row, Bytes)>,
-    /// What the rows of this page contain, at least.
+    /// The rows of this page include at least the log entries up to these ends.
     pub ends: Vec<End>,
-    /// Whether there are rows behind them.
+    /// Whether more rows follow.
     pub more: bool,
-    /// Rows that were changed up to this clock value and that are not here were deleted, and are forgotten.
+    /// A row that was last changed at or before this time and is missing from the page was deleted, and its tombstone
+    /// was collected.
     pub retired: Hlc,
 }
 
 /// New entries of a node's own log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// Which shard.
+    /// The shard.
     pub shard: ShardId,
     /// The entries.
     pub run: Run,
-    /// The sender's log is committed in its region up to here.
+    /// The position up to which the sender's log is committed in its region.
     pub committed: Seq,
-    /// Whether nobody at the sender waits to hear that the receiver holds them. Never within a region.
+    /// Whether the receiver can omit the acknowledgement, because no request at the sender waits for it. Always false
+    /// within a region.
     pub silent: bool,
-    /// The ends of the sender's other logs of the shard: whoever holds those and this run has
-    /// everything the sender wrote up to the run's last clock value.
+    /// The ends of the sender's other logs of the shard. A replica that has those logs and this run has everything that
+    /// the sender wrote up to the run's last timestamp.
     pub others: Vec<Prefix>,
-    /// Its place among all entries pushed to the receiver; `None` within a region.
+    /// The position of this push among all pushes to the receiver. `None` within a region.
     pub place: Option<Place>,
-    /// The term of the log; only replicas of the sender's region look at it.
+    /// The term of the log. Only replicas in the sender's region use it.
     pub term: Version,
-    /// The newest roster that the sender has accepted: as in a [`Statement`].
+    /// The newest roster version that the sender has accepted, as in a [`Statement`].
     pub roster: Version,
 }
 
-/// The place of a push among everything one node pushes to another since a heartbeat. Who took that
-/// heartbeat and every push after it knows how far it has the sender's entries of all shards.
+/// The position of a push among the pushes from one node to another since a heartbeat. A receiver that has the
+/// heartbeat and every later push knows up to which time it has the sender's entries in all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     /// The sender's newest heartbeat to the receiver.
     pub after: u64,
-    /// How many pushes there were since that heartbeat, this one and those that were left out included.
+    /// The number of pushes since that heartbeat, including this push and any that were skipped.
     pub number: u64,
-    /// Every entry the sender wrote with a clock up to this, to whatever shard both hold, was stated
-    /// by that heartbeat or pushed since, at the latest with this push.
+    /// The heartbeat and the pushes up to this one cover every entry that the sender wrote up to this time, in all
+    /// shards that both nodes hold.
     pub complete: Hlc,
 }
 
-/// A group on its way to a quorum.
+/// A delegated batch that is collecting promises along its route.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delegate {
-    /// Where; the conversation is the proposer's.
+    /// The row, epoch and round. The round number is the proposer's.
     pub vote: Vote,
-    /// The proposer's ballot; it goes one way only.
+    /// The proposer's ballot, which is sent along only one route.
     pub ballot: Ballot,
-    /// The ballot that the proposer uses next, if it wants it promised with the value.
+    /// The ballot that the proposer wants to reserve for its next batch, if any.
     pub next: Option<Ballot>,
-    /// What those before the receiver have promised.
+    /// The promises of the replicas before the receiver on the route.
     pub promises: Promises,
-    /// Who comes after the receiver.
+    /// The replicas after the receiver on the route.
     pub ahead: Vec<NodeId>,
-    /// The operations: of the proposer, and of those whose groups it combines.
+    /// The proposer's batch, and the batches that it combines with its own.
     pub errands: Vec<Batch>,
 }
 
-/// What was made of a group, on its way back.
+/// The result of a delegated batch, which returns along the route.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delegated {
-    /// Where; the conversation is the proposer's.
+    /// The row, epoch and round. The round number is the proposer's.
     pub vote: Vote,
     /// The proposer's ballot.
     pub ballot: Ballot,
-    /// The ballot that the proposer uses next, if all who accepted have promised it, too.
+    /// The proposer's next ballot, if every replica that accepted the value has also promised that ballot.
     pub next: Option<Ballot>,
-    /// The value, and what became of the operations.
+    /// The new value, and the outcomes of the operations.
     pub executed: Executed,
-    /// Who has accepted it.
+    /// The replicas that have accepted the value.
     pub accepted: Vec<NodeId>,
-    /// Who comes after the receiver, the last one first: nobody when the receiver is the proposer.
+    /// The rest of the return route after the receiver, in reverse order. Empty if the receiver is the proposer.
     pub back: Vec<NodeId>,
 }
 
-/// What one replica says to another.
+/// A message from one replica to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
     // --- liveness and time
-    /// Sent every second, and every 20 ms towards a peer at which somebody waits. Never logged.
+    /// Sent every second, or every 20 ms while a request is waiting at the peer. Never logged.
     Heartbeat(Heartbeat),
 
     // --- origin logs
     /// New entries of the sender's own log, pushed.
     Append(Append),
-    /// The sender's own log is committed up to here; to replicas of its region.
+    /// Informs the replicas in the sender's region that its log is committed up to this position.
     Committed {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Whose log.
+        /// The origin of the log.
         origin: Origin,
-        /// Up to where.
+        /// The last committed entry.
         seq: Seq,
         /// The number of the writer's term, as the sender knows it; 0 between regions.
         continuation: Version,
     },
-    /// The sender holds the receiver's log durably up to here.
+    /// The sender has durably stored the receiver's log up to this position.
     Acknowledge {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Whose log.
+        /// The origin of the log.
         origin: Origin,
-        /// Up to where.
+        /// The last stored entry.
         seq: Seq,
         /// The number of the writer's term, as the sender knows it; 0 between regions.
         continuation: Version,
     },
-    /// Digests of the sender's version vectors, by group of shards: ours differed.
+    /// Digests of the sender's version vectors, by group of shards. Sent when the overall digests of two nodes differ.
     ExchangeRequest {
         /// One digest per group, [`crate::limits::EXCHANGE_GROUPS`] of them.
         digests: Vec<u64>,
@@ -274,259 +280,272 @@ pub enum Message {
         /// The vectors.
         vectors: Vec<(ShardId, Vec<Prefix>)>,
     },
-    /// Asks for the entries behind these prefixes, and for what is known of closed timestamps.
+    /// Requests the entries after these prefixes, and the receiver's closed timestamps.
     Pull {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// What the sender holds.
+        /// The log prefixes that the sender already has.
         have: Vec<Prefix>,
-        /// Where a page of rows is to begin if the logs of the receiver do not hold all of that any more: behind this
-        /// storage key. `None` when the sender gets rows from somebody else: then only entries are sent.
+        /// If the receiver's logs no longer contain all missing entries, it sends the page of rows after this storage
+        /// key. `None` requests only entries, because the sender is copying rows from another peer.
         after: Option<Bytes>,
-        /// The sender lost data: rows are sent as well if some were retired since this clock value. `None` from others.
+        /// Set only if the sender has lost data. The receiver then also sends rows if it has retired any since this
+        /// time.
         retired: Option<Hlc>,
     },
-    /// Rows, since the sender's logs do not hold all entries any more that were asked for.
+    /// A page of rows, sent when the sender's logs no longer contain all requested entries.
     Snapshot(Snapshot),
-    /// A word about rows that differ though no entry is missing.
+    /// A message that compares or repairs rows that differ although no log entry is missing.
     Repair(Repair),
-    /// Entries asked for.
+    /// The entries that a pull requested.
     Entries {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// The entries, per origin from the prefix asked for.
+        /// The entries of each origin after the requested prefix.
         runs: Vec<Run>,
-        /// What the sender knows of closed timestamps, valid once the prefixes are reached.
+        /// The sender's closed timestamps. Each becomes valid once the receiver has the log prefixes that it lists.
         statements: Vec<Statement>,
-        /// Whether there is more: pull again.
+        /// Whether more entries remain, so that the receiver must pull again.
         more: bool,
     },
 
     // --- the strong register
-    /// Promise me this ballot.
+    /// Asks an acceptor to promise a ballot.
     Prepare {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The ballot.
         ballot: Ballot,
     },
-    /// Promised.
+    /// The acceptor has promised the ballot.
     Promised {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The ballot promised.
         ballot: Ballot,
-        /// What the acceptor holds.
+        /// The acceptor's state of the row.
         promise: Promise,
     },
-    /// Accept this value.
+    /// Asks an acceptor to accept a value.
     Accept {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The ballot.
         ballot: Ballot,
         /// The value.
         value: Arc<StrongValue>,
-        /// The ballot that the sender uses next: to be promised along with this one.
+        /// The sender's next ballot, which the acceptor should promise when it accepts the value.
         next: Option<Ballot>,
     },
-    /// Accepted.
+    /// The acceptor has accepted the value.
     Accepted {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The ballot accepted.
         ballot: Ballot,
         /// Whether the next ballot is promised, too.
         along: bool,
     },
-    /// Promise this ballot as those before you did. If that makes a quorum, execute the operations; else pass them on.
+    /// Asks the next replica on a route to promise the ballot. It executes the operations if its promise completes a
+    /// quorum, and otherwise forwards the message.
     Delegate(Delegate),
-    /// Executed, and accepted by those before you. Accept it, and pass it back.
+    /// Asks the next replica on the return route to accept the result of a delegation, and to forward it toward the
+    /// proposer.
     Delegated(Delegated),
-    /// Your ballots win this row: combine my group into your next one.
+    /// Asks the coordinator whose ballots win this row to include the sender's batch in its next proposal.
     Combine {
-        /// Where; the receiver votes in this epoch.
+        /// The row, epoch and round. The receiver votes in this epoch.
         vote: Vote,
-        /// The group.
+        /// The batch.
         errand: Batch,
     },
-    /// Combined, and chosen.
+    /// The batch was included in a proposal, and the proposal was chosen.
     Combined {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The ballot under which it was chosen.
         ballot: Ballot,
-        /// The chosen value, and what became of the group.
+        /// The chosen value, and the outcomes of the batch.
         combined: Combined,
     },
-    /// Refused: a higher ballot is promised.
+    /// The acceptor rejected the ballot, because it has promised a higher one.
     Nack {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
-        /// The ballot refused.
+        /// The rejected ballot.
         ballot: Ballot,
-        /// The ballot in the way.
+        /// The higher ballot that the sender has promised.
         promised: Ballot,
     },
-    /// What do you hold?
+    /// Requests an acceptor's state of the row for a strong read.
     Read {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
-        /// The ballot of the reader's own accepted value: it need not be sent.
+        /// The ballot of the reader's own accepted value. The response can omit that value.
         have: Ballot,
     },
-    /// This.
+    /// The response to a strong read.
     ReadAnswer {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
-        /// What the acceptor holds; the value is left out when the reader has it.
+        /// The acceptor's state of the row. The value is omitted if the reader already has it.
         answer: ReadAnswer,
     },
-    /// Your epoch is old: this is the shard's.
+    /// The request was rejected because its shard epoch is outdated.
     StaleEpoch {
-        /// Where.
+        /// The row, epoch and round.
         vote: Vote,
         /// The sender's epoch.
         epoch: ShardEpoch,
     },
 
     // --- requests served elsewhere
-    /// Serve this for me.
+    /// Asks the receiver to serve a client request on behalf of the sender.
     Forward {
-        /// The asker's number for it.
+        /// The request's number, which the reply repeats.
         id: u64,
-        /// The receiver's start it is meant for.
+        /// The receiver's start number for which the request is intended.
         start: u64,
-        /// The request; its deadline is the time left.
+        /// The request. Its deadline is the remaining time.
         request: Request,
     },
-    /// Served.
+    /// The result of a forwarded request.
     Forwarded {
-        /// The asker's number for it.
+        /// The number of the request.
         id: u64,
         /// The outcome.
         result: Result<Reply, Refusal>,
     },
 
     // --- quotas
-    /// Give me so much of your share of this quota: what you give is an entry.
+    /// Requests part of the receiver's share of a quota. The receiver transfers it by writing a log entry.
     AskShare {
-        /// Which quota.
+        /// The quota's row.
         row: Row,
-        /// How much is needed, at least.
+        /// The minimum amount needed.
         amount: u64,
     },
 
     // --- where logs end
-    /// A word on the seal of a writer's logs; between replicas of one region.
+    /// A message about sealing a writer's logs, between the replicas of one region.
     Seal(Sealing),
-    /// A word on the roster, which format 1 has in place of seals.
+    /// A message about the roster, which stored format 1 uses instead of seals.
     Roster(Decree),
 
     // --- the configuration
-    /// A version of it, or a word on the next one.
+    /// A chosen configuration version, or a Paxos message about the next version.
     Chain(Chain),
-    /// A word between a replica that is new to a shard, or has lost it, and one that holds it.
+    /// A message between a replica that is new to a shard or has lost it, and a replica that holds the shard.
     Transfer(Transfer),
 
-    // --- for others of the region
-    /// What a node of another region said to the sender for the receiver, too.
+    // --- relaying within a region
+    /// A message from another region, which the sender relays to the receiver.
     Relayed(Box<Envelope>),
 
     // --- deleted rows
-    /// Let us forget these.
+    /// Requests one step of a tombstone collection.
     Collect(Collect),
-    /// What I found, or did.
+    /// The result of one step of a tombstone collection.
     Collected(Collected),
 
     // --- starts
-    /// I started: what have you seen of me?
+    /// Sent at startup to request the highest store sequence that the peer has seen from the sender.
     StartAsk,
-    /// This. Earlier starts of the asker are fenced from now on, durably.
+    /// The response to `StartAsk`. From now on, the sender durably rejects messages from the requester's earlier
+    /// starts.
     StartAnswer {
-        /// The highest store sequence of the asker seen with a used vote or a heartbeat.
+        /// The requester's highest store sequence that the sender has seen in a heartbeat or in a vote that it used.
         seen: u64,
-        /// The highest incarnation-independent start number of the asker seen before this one.
+        /// The requester's highest start number that the sender has seen, across all incarnations.
         seen_start: u64,
-        /// Whether the sender itself lost data: its answer does not count.
+        /// Whether the sender has lost data itself. If so, its response does not count.
         lost: bool,
     },
     /// A [`Fetch`] of votes after a loss, in format 1.
     Readmit(Readmit),
-    /// Its [`Page`].
+    /// The [`Page`] that responds to `Readmit`.
     Handover(Handover),
-    /// Dropped: the sender's clock is out of bounds as seen from here.
+    /// A message was dropped because its timestamp was too far ahead of the time at this node.
     ClockRefused {
-        /// How far ahead it is, milliseconds.
+        /// How far the timestamp was ahead, in milliseconds.
         ahead_ms: u64,
     },
 }
 
-/// What a node says of itself, to one peer.
+/// A node's periodic report of its state to one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
     /// The number of this heartbeat; echoed by the peer's next one.
     pub ping: u64,
-    /// The number of the newest heartbeat received from the peer, and for how long it has been here.
+    /// The number of the newest heartbeat from the peer, and the time since it arrived.
     pub echo: Option<Echo>,
-    /// The heartbeat of the sender relative to which `assigned` is complete; 0 when it lists everything.
-    /// A receiver that has not processed that one must not draw conclusions from this one.
+    /// The sender's earlier heartbeat relative to which `assigned` is complete, or 0 if `assigned` lists everything. A
+    /// receiver that has not processed the earlier heartbeat must not draw conclusions from this one.
     pub since: u64,
-    /// For each shard that changed since the heartbeat the peer last echoed: the last seq assigned in
-    /// each of the sender's own logs. And for each silent writer that it vouches for there: an origin of incarnation 0, and how far it has
-    /// applied that one's logs.
+    /// The last assigned sequence number in each of the sender's own logs, for each shard that changed since the
+    /// heartbeat that the peer last echoed.
+    ///
+    /// Each unresponsive writer for which the sender vouches in such a shard appears as an origin with incarnation 0,
+    /// with the position up to which the sender has applied that writer's logs.
     pub assigned: Vec<(ShardId, Origin, Seq)>,
     /// A digest of the sender's version vectors over the shards it shares with the peer; `None` when
     /// not computed this time.
     pub digest: Option<u64>,
     /// Whether the sender votes.
     pub votes: bool,
-    /// Whether the sender lost data and awaits readmission: its entries' ends are unknown.
+    /// Whether the sender has lost data and awaits readmission. If so, the ends of its logs are unknown.
     pub lost: bool,
-    /// Whether somebody waits at the sender: answer at once, and often for a while.
+    /// Whether a request is waiting at the sender. If so, the peer responds immediately, and temporarily sends frequent
+    /// heartbeats.
     pub urgent: bool,
-    /// The sender's round trip to its nearest majority of regions, microseconds; `None` while it reaches none.
+    /// The sender's round-trip time to its nearest majority of regions, in microseconds. `None` while it cannot reach a
+    /// majority.
     pub quorum_us: Option<u64>,
-    /// Rosters known to be chosen, of whatever region, that changed since the heartbeat the peer last echoed.
+    /// The chosen rosters of any region that changed since the heartbeat that the peer last echoed.
     pub rosters: Vec<Arc<Roster>>,
-    /// Rosters that the sender has accepted and does not know to be chosen, each by a shard of those it is for: what the
-    /// heartbeat says of them is to be believed by who knows a roster as new.
+    /// The versions of the rosters that the sender has accepted but does not know to be chosen, each identified by one
+    /// of its shards. A receiver may rely on the heartbeat for a roster's shards only if it knows at least that
+    /// version.
     pub accepted: Vec<(ShardId, Version)>,
-    /// Evictions that no configuration has.
+    /// The evictions that are not recorded in a configuration.
     pub evicted: Vec<Eviction>,
-    /// After which eviction the sender's store began, if it did. Beside `evicted` also what it knows of other nodes.
+    /// The eviction after which the sender's store was created, if any. Together with `evicted`, the sender also lists
+    /// the stores of other nodes.
     pub renewed: Vec<Renewed>,
     /// Whether the sender, if it lost data, remembers what the replicas of its region decided about their logs.
     pub remembers: bool,
-    /// Whether `assigned` goes on in the next heartbeat: there was too much for one, and this one's clock says nothing yet.
+    /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
+    /// closed timestamps.
     pub more: bool,
     /// Whether the sender understands `more`.
     pub takes_more: bool,
-    /// What the sender's own clock shows, milliseconds since 1970, whatever time it goes by; `None` from versions that do not tell.
+    /// The sender's uncorrected wall clock, in milliseconds since 1970. `None` from older versions.
     pub clock_ms: Option<u64>,
-    /// The latest time that the sender knows a majority of regions to have shown, milliseconds since 1970; 0 when it knows none.
+    /// The agreed time: the latest time that the sender knows the clocks of a majority of regions to have shown, in
+    /// milliseconds since 1970. It is 0 if unknown.
     pub agreed_ms: u64,
-    /// The newest stage of a move that the sender has done.
+    /// The newest rebalancing stage that the sender has completed.
     pub stage_done: u64,
-    /// Up to when the sender durably holds all that anybody wrote to its shards; `None` where it can not say so.
+    /// The time up to which the sender has durably stored all writes to its shards, or `None` if it cannot tell.
     pub applied: Option<Hlc>,
-    /// The name of the sender's store; 0 while it has none.
+    /// The ID of the sender's store, or 0 while the store has no ID.
     pub store: StoreName,
 }
 
 /// An echoed heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Echo {
-    /// Which one.
+    /// The number of the heartbeat.
     pub ping: u64,
-    /// How long it lay at the echoing side, microseconds: subtracted from the measured round trip.
+    /// The time between receiving and echoing the heartbeat, in microseconds. It is subtracted from the measured round
+    /// trip.
     pub held_us: u64,
 }
 
 impl Message {
-    /// Whether the message is a vote: it leaves only when the store sequence it carries is synced.
+    /// Whether the message is a vote. A vote may leave the node only after its store sequence is synced.
     pub fn is_vote(&self) -> bool {
-        // What a node has applied is taken up in a strong value on its word.
+        // A strong value absorbs this eventual state on the sender's authority, so the state must be durable.
         if let Message::Combine { errand: batch, .. } = self {
             return batch.eventual.is_some();
         }
@@ -553,8 +572,8 @@ impl Message {
         )
     }
 
-    /// Whether the message tells of what its sender's store holds, up to the store sequence it carries:
-    /// whoever got it would notice if that store came back shorter.
+    /// Whether the message describes the contents of the sender's store up to its store sequence. The receiver can then
+    /// detect if that store is later rolled back.
     pub fn tells_of_the_store(&self) -> bool {
         self.is_vote()
             || matches!(
@@ -569,7 +588,7 @@ impl Message {
             )
     }
 
-    /// Whether the message means something only while replicas have the roles that its sender knew.
+    /// Whether the message is valid only while the replicas have the roles that its sender assumed.
     pub fn is_bound_to_roles(&self) -> bool {
         matches!(
             self,

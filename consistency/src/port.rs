@@ -10,18 +10,20 @@ use bytes::Bytes;
 
 use crate::key::Order;
 
-/// A named part of the store. A batch is atomic over all of them.
+/// A column family of the store. A write batch is atomic across all families.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Family {
-    /// Clock bounds, store sequence, version vectors, epochs. Damage here costs the vote.
+    /// Clock bounds, the store sequence, version vectors and epochs. A node with damage here stops voting until it has
+    /// recovered.
     Meta,
-    /// One row per key, element or field: the eventual view. Damage here costs a refill.
+    /// The eventual view, with one row per key, element or field. Damaged rows are fetched again from peers.
     Data,
-    /// One acceptor record per row that was ever used at level strong. Damage here costs the vote.
+    /// One acceptor record for each row that had a strong operation. A node with damage here stops voting until it has
+    /// recovered.
     Slot,
-    /// The entries of every origin log this node holds. Damage here costs the vote.
+    /// The entries of all logs that this node holds. A node with damage here stops voting until it has recovered.
     Log,
-    /// Values that lost to concurrent writes. Damage here costs what is damaged.
+    /// The conflict log: values that lost to concurrent writes. Damage here loses only the damaged records.
     Ledger,
 }
 
@@ -47,35 +49,36 @@ impl Family {
     }
 }
 
-/// One change of the store. The order of writes to one key inside a batch counts: the last one wins.
+/// One change to the store. If a batch writes a key several times, the last write wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
-    /// Where.
+    /// The column family.
     pub family: Family,
-    /// Under which key.
+    /// The storage key.
     pub key: Bytes,
     /// The new value, or `None` to delete.
     pub value: Option<Bytes>,
 }
 
-/// A stored value whose checksum or format does not hold.
+/// A stored value with a wrong checksum or an invalid format.
 ///
-/// Nothing was changed. Whoever reads decides what the damage costs, by family.
+/// The read changed nothing. The caller decides how to recover, depending on the family.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("damaged record in column family {}: {what}", family.name())]
 pub struct Damaged {
     /// The family that holds the damaged record.
     pub family: Family,
-    /// Its key; empty where it is not known. Readers name it, so that a row can be fetched from a peer.
+    /// The record's key, or empty if it is unknown. A reader provides the key so that the row can be fetched from a
+    /// peer.
     pub key: Bytes,
-    /// What does not hold, without the key or the value in it.
+    /// A description of the damage. It contains neither the key nor the value.
     pub what: String,
 }
 
 /// The read-only view of storage the core is given at each step.
 ///
-/// It must show every [`Write`] of every earlier step, durable or not: the
-/// driver overlays the pending effects of the running group.
+/// The view must include every [`Write`] of every earlier step, whether or not it is durable. The driver therefore
+/// overlays the pending writes of the current group commit.
 pub trait Reader {
     /// The value under `key`, or `None` when absent.
     ///

@@ -15,25 +15,26 @@ use std::time::Duration;
 
 use crate::key::{NodeId, RegionId};
 
-/// The voters of one shard. Many shards have the same ones, so a copy shares them.
+/// The voters of one shard. Many shards have the same voters, so clones share their memory.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Voters {
     regions: Arc<BTreeMap<RegionId, Vec<NodeId>>>,
-    /// While a shard moves: the two sets that these are. A quorum is one of each.
+    /// During a move, the old and the new voters. A quorum must contain a quorum of each.
     joint: Option<Arc<[Voters; 2]>>,
 }
 
-/// How many of `count` are a majority.
+/// The size of a majority of `count` members.
 pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// Whether a set holds a majority of these nodes.
+/// Whether `has` is true for a majority of these nodes.
 pub fn is_majority(nodes: &[NodeId], has: impl Fn(NodeId) -> bool) -> bool {
     nodes.iter().filter(|node| has(**node)).count() >= majority(nodes.len())
 }
 
-/// When a majority of so many regions has answered, of which some take these times, shortest first; `None` when they are too few.
+/// The time until a majority of `regions` regions has responded, given their response times in ascending order. Returns
+/// `None` if there are too few times.
 pub fn majority_time(times: &[Duration], regions: usize) -> Option<Duration> {
     times.get(majority(regions) - 1).copied()
 }
@@ -47,7 +48,7 @@ impl Voters {
         }
     }
 
-    /// Two sets together: a quorum of them meets every quorum of either.
+    /// Combines two sets of voters. A joint quorum overlaps every quorum of either set.
     pub fn joint(old: &Voters, new: &Voters) -> Voters {
         let mut regions = BTreeMap::clone(&old.regions);
         for (region, nodes) in new.regions() {
@@ -62,7 +63,7 @@ impl Voters {
         }
     }
 
-    /// The same nodes with the quorums of some of them. Only mutants call it.
+    /// The same nodes, but with the quorums of a subset. Only mutants call it.
     pub(crate) fn with_quorums_of(&self, some: &Voters) -> Voters {
         Voters {
             joint: Some(Arc::new([some.clone(), some.clone()])),
@@ -70,12 +71,12 @@ impl Voters {
         }
     }
 
-    /// Whether they are two sets together.
+    /// Whether these are the joint voters of two sets.
     pub fn is_joint(&self) -> bool {
         self.joint.is_some()
     }
 
-    /// The one set that they are, or the two.
+    /// The two sets of joint voters, or otherwise the only set.
     fn sets(&self) -> &[Voters] {
         self.joint
             .as_ref()
@@ -92,12 +93,12 @@ impl Voters {
         self.regions.values().flatten().copied()
     }
 
-    /// Whether no quorum fits among the others: nothing was decided without one of these.
+    /// Whether the nodes selected by `has` overlap every quorum, so that no value was chosen without one of them.
     pub fn covers(&self, has: impl Fn(NodeId) -> bool) -> bool {
         !self.reached(|node| !has(node))
     }
 
-    /// Those of some regions.
+    /// The voters in the given regions.
     #[must_use]
     pub fn within(&self, regions: impl Iterator<Item = RegionId>) -> Voters {
         let nodes = |region| Some((region, self.regions.get(&region)?.clone()));
@@ -117,19 +118,19 @@ impl Voters {
             .map(|(region, _)| *region)
     }
 
-    /// Whether a set holds a majority of one region's replicas.
+    /// Whether `has` selects a majority of one region's replicas.
     pub fn region_reached(&self, region: RegionId, has: impl Fn(NodeId) -> bool) -> bool {
         let mut sets = self.sets().iter().filter_map(|it| it.regions.get(&region));
         self.regions.contains_key(&region) && sets.all(|nodes| is_majority(nodes, &has))
     }
 
-    /// Whether a voter is among replicas of a region of which a set holds no majority yet.
+    /// Whether the node belongs to a region's replica set in which `has` does not select a majority yet.
     pub(crate) fn is_wanted(&self, node: NodeId, has: impl Fn(NodeId) -> bool) -> bool {
         let mut all = self.sets().iter().flat_map(|it| it.regions.values());
         all.any(|nodes| nodes.contains(&node) && !is_majority(nodes, &has))
     }
 
-    /// The regions of whose replicas a set holds a majority.
+    /// The regions in which `has` selects a majority of the replicas.
     pub fn regions_reached(&self, has: impl Fn(NodeId) -> bool) -> Vec<RegionId> {
         self.regions
             .keys()
@@ -138,7 +139,7 @@ impl Voters {
             .collect()
     }
 
-    /// Whether a set is a quorum.
+    /// Whether `has` selects a quorum.
     pub fn reached(&self, has: impl Fn(NodeId) -> bool) -> bool {
         self.sets().iter().all(|set| {
             let reached = set
@@ -149,8 +150,9 @@ impl Voters {
         })
     }
 
-    /// Whether nobody but these may know of something that was decided: a quorum is among them, or of a region of several replicas,
-    /// which decides where its logs end, a majority that has forgotten that.
+    /// Whether a decision may be known only to the nodes in `these`. That is possible if they contain a quorum. It is
+    /// also possible if the region has several replicas, which decide where their logs end, and a majority of them is
+    /// `forgetful`.
     pub fn may_know_alone(
         &self,
         region: RegionId,
@@ -165,24 +167,24 @@ impl Voters {
     }
 }
 
-/// The replicas of a shard in one region that commit its entries: one set, or two while it moves between them.
+/// The replicas that commit a shard's entries in one region: one set, or two sets during a move.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Committers(Vec<Vec<NodeId>>);
 
 impl Committers {
-    /// A majority of each of these sets commits.
+    /// Creates committers for which a commit needs a majority of each set.
     pub fn new(sets: impl IntoIterator<Item = Vec<NodeId>>) -> Committers {
         let mut sets: Vec<_> = sets.into_iter().collect();
         sets.dedup();
         Committers(sets)
     }
 
-    /// Whether they are two sets.
+    /// Whether there are two sets.
     pub fn is_joint(&self) -> bool {
         self.0.len() > 1
     }
 
-    /// Each of them once.
+    /// All committers, without duplicates.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         let sets = self.0.iter().enumerate();
         sets.flat_map(move |(at, set)| {
@@ -192,18 +194,18 @@ impl Committers {
         .copied()
     }
 
-    /// Whether a node is one of them.
+    /// Whether a node is a committer.
     pub fn has(&self, node: NodeId) -> bool {
         self.0.iter().any(|set| set.contains(&node))
     }
 
-    /// Whether these are a majority of each set.
+    /// Whether `has` selects a majority of each set.
     pub fn reached(&self, has: impl Fn(NodeId) -> bool) -> bool {
         self.0.iter().all(|set| is_majority(set, &has))
     }
 
-    /// Whether no majority of any set is without one that has `answered` and `remembers`; or all of it have answered, so that nobody
-    /// knows more.
+    /// Whether, in each set, every majority contains a node that has `answered` and `remembers`. A set also counts as
+    /// covered if all of its nodes have answered, because no other node can know more.
     pub fn are_covered(
         &self,
         answered: impl Fn(NodeId) -> bool,
@@ -222,14 +224,14 @@ impl Committers {
     }
 }
 
-/// Answers counted so far.
+/// The nodes whose responses have been counted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
     yes: BTreeSet<NodeId>,
 }
 
 impl Tally {
-    /// Counts one answer; `false` when it was counted before.
+    /// Counts a node's response. Returns `false` if the node was already counted.
     pub fn count(&mut self, node: NodeId) -> bool {
         self.yes.insert(node)
     }
@@ -249,19 +251,18 @@ impl Tally {
         self.yes.is_empty()
     }
 
-    /// Who was counted.
+    /// The nodes that were counted.
     pub fn nodes(&self) -> &BTreeSet<NodeId> {
         &self.yes
     }
 
-    /// Whether the counted ones are a quorum.
+    /// Whether the counted nodes form a quorum.
     pub fn reached(&self, voters: &Voters) -> bool {
         voters.reached(|n| self.has(n))
     }
 }
 
 impl FromIterator<NodeId> for Tally {
-    /// These nodes, counted.
     fn from_iter<I: IntoIterator<Item = NodeId>>(nodes: I) -> Tally {
         Tally {
             yes: nodes.into_iter().collect(),
@@ -272,15 +273,15 @@ impl FromIterator<NodeId> for Tally {
 /// The replicas of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
-    /// The version of the configuration that began the last move which changed a set of several in the region. Only generation 0 has
-    /// rosters.
+    /// The configuration version that started the last move that changed a set of several replicas in the region. Only
+    /// generation 0 has rosters.
     pub generation: u64,
-    /// In order.
+    /// The replicas, in ascending order.
     pub nodes: Vec<NodeId>,
 }
 
 impl ReplicaSet {
-    /// Whether a node is one of them.
+    /// Whether a node belongs to the set.
     pub fn has(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
     }

@@ -13,30 +13,30 @@ use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;
 
-/// The name a client gave a request, so that a retry takes effect at most once.
+/// The ID that a client assigns to a request, so that a retry takes effect at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestId {
-    /// The client session; random.
+    /// The random ID of the client session.
     pub session: u64,
-    /// The request's number within its session, rising.
+    /// The request's number, which increases within its session.
     pub seq: u32,
-    /// A server clock value that the session got in a reply before it made the request.
+    /// A server timestamp that the session received in a reply before it made the request.
     pub issued: Hlc,
 }
 
 /// One changed row of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Which row.
+    /// The row.
     pub row: Row,
-    /// What to merge into it.
+    /// The state to merge into the row.
     pub state: State,
     /// The chosen ballot whose value this is, or [`Ballot::ZERO`] for an eventual write.
     pub chosen: Ballot,
 }
 
 impl Change {
-    /// The change as if it had been written at this moment. Only mutants call it.
+    /// The same change with another timestamp. Only mutants call it.
     pub(crate) fn stamped(&self, hlc: Hlc) -> Change {
         let mut change = self.clone();
         if let State::Register(register) = &mut change.state {
@@ -46,37 +46,37 @@ impl Change {
     }
 }
 
-/// One entry of an origin's log in one shard; its name, the dot, is its storage key.
+/// One entry of an origin's log in one shard. Its ID, the dot, is part of its storage key.
 ///
-/// Every change is a join, so applying an entry twice or beside any other is harmless;
-/// entries of one origin are applied in order of their seq.
+/// Every change is a merge, so it is safe to apply an entry twice, or in any order relative to other origins. The
+/// entries of one origin are applied in sequence order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// When it was written; rises along an origin's log.
+    /// The timestamp of the write. It increases along an origin's log.
     pub hlc: Hlc,
-    /// What its writer had seen.
+    /// The writer's session context.
     pub deps: Context,
-    /// The request that made it, to answer a retry.
+    /// The ID of the request that created the entry, which is used to detect a retry.
     pub request: Option<RequestId>,
-    /// The rows it changes, all or none.
+    /// The changes, which are applied atomically.
     pub changes: Vec<Change>,
-    /// Fields of a later minor format: kept and relayed.
+    /// Fields from a later minor format, which this version preserves and forwards.
     pub extension: Bytes,
 }
 
 /// A row of the eventual view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// The join of all applied changes.
+    /// The merge of all applied changes.
     pub state: State,
-    /// What the writers of the visible state had seen.
+    /// The session contexts of the writers of the visible state.
     pub deps: Context,
-    /// Per region, the clock of the last entry of that region that changed the row.
+    /// For each region, the timestamp of its last entry that changed the row.
     pub touched: Context,
-    /// The newest chosen ballot that an applied entry carried: proof that it is chosen.
+    /// The newest chosen ballot in an applied entry. It proves that the ballot was chosen.
     pub chosen: Ballot,
-    /// It was deleted, and the replicas are about to forget that: who writes the row still goes by it, but whatever
-    /// comes wins over it.
+    /// Whether the row is a tombstone that the replicas are about to remove. A local write still builds on it, but any
+    /// incoming change wins over it.
     pub retired: bool,
 }
 
@@ -87,28 +87,30 @@ impl Record {
         ends.then(|| self.touched.newest().max(self.state.expires_at()))
     }
 
-    /// What a session that reads this row has seen.
+    /// The context that a session gains by reading this row.
     pub fn context(&self) -> Context {
         let mut context = self.touched.clone();
         context.join(&self.deps);
         context
     }
 
-    /// What replicas compare of a row: equal exactly where its states show the same. Digests and sketches are made of it alone;
-    /// what else a record holds may differ with the order in which entries came. `None` of a retired row: whatever comes wins
-    /// over it, and some replicas have forgotten it.
+    /// The bytes by which replicas compare a row. They are equal exactly if the visible states are equal. Digests and
+    /// sketches use only these bytes, because the other fields can depend on the order in which entries arrived.
+    ///
+    /// Returns `None` for a retired row, because any change wins over it and some replicas have already removed it.
     pub fn compared(&self) -> Option<[u8; 16]> {
         (!self.retired).then(|| self.state.digest().to_be_bytes())
     }
 
-    /// Takes in another replica's record of the row: the join of what both have applied.
+    /// Merges another replica's record of the row into this record.
     pub fn join(&mut self, other: Record) {
         let mine = self.state.clone();
         if self.state.merge(&other.state) {
-            // Somebody has written on top of the deletion.
+            // The row was written again after the deletion.
             self.retired = false;
             self.touched.join(&other.touched);
-            // A register shows one write: its winner's causes. Other types show them all.
+            // A register shows one write, so it keeps only the winner's dependencies. Other types keep those of all
+            // writes.
             match self.state {
                 State::Register(_) => self.deps = other.deps,
                 _ => self.deps.join(&other.deps),
@@ -119,7 +121,8 @@ impl Record {
         self.chosen = self.chosen.max(other.chosen);
     }
 
-    /// The row after applying one change of `entry`, written in `region`, and whether its value differs.
+    /// Applies one change of `entry`, which was written in `region`. Returns the new record, and whether its value
+    /// changed.
     pub fn apply(
         before: Option<Record>,
         region: RegionId,
@@ -155,7 +158,8 @@ impl Record {
         }
         if changed {
             record.touched.raise(region, entry.hlc);
-            // A register shows one write: its winner's causes. Other types show them all.
+            // A register shows one write, so it keeps only the winner's dependencies. Other types keep those of all
+            // writes.
             if matches!(record.state, State::Register(_)) {
                 record.deps = entry.deps.clone();
             } else {

@@ -98,7 +98,7 @@ pub use reader::{Decision, ReadAnswer, Reading};
 pub use strong_value::{Action, Expect, Operation, Outcome, StrongValue};
 pub use watermark::Watermark;
 
-// The names that version 0.1.0 had for them.
+// The names that these items had in version 0.1.0.
 #[doc(hidden)]
 pub use {
     batch as errand, batch::Batch as Errand, watermark as floor, watermark::Watermark as Floor,

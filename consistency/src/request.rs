@@ -16,12 +16,12 @@ use crate::session::Context;
 use crate::topology::ValueType;
 use crate::value::{Seen, State};
 
-/// What a request asks for, chosen per request.
+/// The consistency level of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Level {
-    /// The local region alone; converges.
+    /// Served by the local region alone. Replicas converge eventually.
     Eventual,
-    /// As eventual, plus everything the session has seen.
+    /// Like `Eventual`, but the request also observes every write that the session has seen.
     Session,
     /// Linearizable: a majority of regions.
     Strong,
@@ -38,34 +38,36 @@ impl Level {
     }
 }
 
-/// What to do with one row, or with a range of them.
+/// An operation on one row or on a range of rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
     /// Reads one row.
     Get(Row),
-    /// Writes a register. On siblings it replaces nothing: whoever means to has read them, and says [`Command::Replace`].
+    /// Writes a register. In a `multi` row, it adds a sibling. To replace siblings, read them and use
+    /// [`Command::Replace`].
     Put(Row, Bytes),
     /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
     Delete(Row),
-    /// Writes a value in the place of the siblings that were seen, or with `None` deletes those.
+    /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
     Replace(Row, Seen, Option<Bytes>),
     /// Writes or deletes a register if the expectation holds. Level strong only.
     CompareAndSet(Row, Expect, Option<Bytes>),
     /// Compares and writes several registers of a bundle. Level strong only.
     Alter(Row, Alteration),
-    /// Adds to a counter or a quota. Of a quota no more is taken than there is: where others hold it, they are asked first.
+    /// Adds to a counter or a quota. A quota never goes below zero. If the local share is too small, the node first
+    /// requests shares from other nodes.
     Increment(Row, i64),
     /// Adds the row's element to its set.
     AddElement(Row),
     /// Removes the row's element from its set.
     RemoveElement(Row),
-    /// Counts an item, once however often it is added.
+    /// Adds an item to a distinct count. Adding the same item again has no effect.
     AddItem(Row, Bytes),
-    /// Makes all of these changes or none, each to a row of its own under the partition key that the row names. Level
-    /// eventual or session only.
+    /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
+    /// row. Level eventual or session only.
     Atomic(Row, Vec<Command>),
-    /// Merges in what a backup of a cluster holds of the row, under its own stamps and dots. Level eventual only,
-    /// also where other writes must be strong.
+    /// Merges a row's state from a backup of the given cluster, keeping its original stamps and dots. Level eventual
+    /// only, even in a keyspace that otherwise requires strong writes.
     Merge(Row, ClusterId, State),
     /// Reads rows in order. Level eventual or session only.
     Scan(Scan),
@@ -108,7 +110,7 @@ impl Scan {
         range.start().starts_with(&shard.prefix()) && (ends_inside || !self.order().is_descending())
     }
 
-    /// The shard that its range begins in.
+    /// The shard in which the range starts.
     fn shard(&self) -> ShardId {
         let start = std::cmp::min(&self.from, &self.to);
         let byte = |at: usize| start.get(at).copied().unwrap_or(0);
@@ -120,7 +122,7 @@ impl Scan {
 }
 
 impl Command {
-    /// The shard that it is about.
+    /// The shard that the command addresses.
     pub fn shard(&self) -> ShardId {
         self.row_or_scan().map_or_else(Scan::shard, Row::shard)
     }
@@ -148,7 +150,7 @@ impl Command {
         }
     }
 
-    /// Whether it can be done to a row that holds this; `None` when its keyspace has no such row.
+    /// Whether the command is valid for a row of type `holds`. `None` means that the keyspace cannot contain the row.
     pub fn fits(&self, holds: Option<ValueType>) -> bool {
         let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
         match self {
@@ -198,7 +200,8 @@ impl Command {
     }
 }
 
-/// What a row of this type is, and by which commands and calls it is read and written: for whoever used another one.
+/// Describes a value type and the commands that read and write it, for the error message about a command of the wrong
+/// type.
 pub fn usage(holds: ValueType) -> &'static str {
     match holds {
         ValueType::Register => {
@@ -235,7 +238,7 @@ pub fn usage(holds: ValueType) -> &'static str {
     }
 }
 
-/// The same for a field of a map.
+/// Like [`usage`], for a field of a map.
 pub fn usage_of_field(holds: FieldType) -> &'static str {
     match holds {
         FieldType::Register => usage(ValueType::Register),
@@ -259,36 +262,36 @@ pub struct Scan {
     pub from: Bytes,
     /// The storage key at which the scan ends.
     pub to: Bytes,
-    /// Rows at most; 1 to [`crate::limits::SCAN_ROWS_MAX`].
+    /// The maximum number of rows, from 1 to [`crate::limits::SCAN_ROWS_MAX`].
     pub limit: usize,
 }
 
 /// A request as it reaches the core.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// What to do.
+    /// The operation.
     pub command: Command,
-    /// At which level.
+    /// The consistency level.
     pub level: Level,
-    /// What the session has seen; empty without a session.
+    /// The writes that the session has seen. Empty if there is no session.
     pub context: Context,
-    /// The client's name for the request, to answer a retry.
+    /// The client's ID for the request, which makes a retry safe.
     pub request_id: Option<RequestId>,
-    /// `Some` when this repeats a request: the node that took the first attempt, and its level.
+    /// For a retry, the node that received the first attempt and the level of that attempt.
     pub retry_of: Option<(NodeId, Level)>,
     /// Further regions in which an eventual or session write must be durable before the reply.
     pub ack_regions: u8,
-    /// How long a register's new value lives; `None` as long as its keyspace says.
+    /// The time to live of a register's new value, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,
-    /// Reads at level eventual only: how stale the answer may be at most. The read waits for what it lacks, and is refused where that
-    /// can not come. `None` for an answer at once.
+    /// The staleness bound of an eventual read. The read waits for missing writes, and is rejected if they cannot
+    /// arrive. With `None`, the read returns immediately.
     pub max_staleness: Option<Duration>,
-    /// When the reply must have left, on the replica's monotonic clock.
+    /// The time by which the reply must be sent, on the replica's monotonic clock.
     pub deadline: Duration,
 }
 
 impl Request {
-    /// One without a session, a name, a time to live or further regions to wait for.
+    /// Creates a request without a session, a request ID, a time to live or additional regions to wait for.
     pub fn new(command: Command, level: Level, deadline: Duration) -> Request {
         Request {
             command,
@@ -304,23 +307,23 @@ impl Request {
     }
 }
 
-/// What a request found or did.
+/// The value that a read found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// Nothing is there (or it is deleted).
+    /// The row does not exist or is deleted.
     Nothing,
     /// A register's bytes.
     Value(Bytes),
-    /// A counter's value, what is left of a quota, or an estimate of how many different items there are.
+    /// A counter's value, the remaining amount of a quota, or the estimate of a distinct count.
     Total(i64),
     /// The element is in its set.
     Member,
-    /// The values of a `multi` row, each once; one or more.
+    /// The distinct values of a `multi` row. There is at least one.
     Siblings(Vec<Bytes>),
 }
 
 impl Found {
-    /// Bytes of the values in it.
+    /// The total size of the values, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Found::Value(value) => value.len(),
@@ -333,45 +336,46 @@ impl Found {
 /// One row of a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScannedRow {
-    /// Its name.
+    /// The row's key.
     pub row: Row,
-    /// What it holds; rows with nothing in them are left out.
+    /// The row's value. A scan omits rows without a value.
     pub found: Found,
     /// Its version.
     pub etag: Bytes,
-    /// When its value ends; [`Hlc::ZERO`] for never.
+    /// When the value expires, or [`Hlc::ZERO`] for never.
     pub expires_at: Hlc,
 }
 
 /// The body of a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// To a read of one row.
+    /// The result of reading one row.
     Read {
-        /// What was found.
+        /// The row's value.
         found: Found,
         /// The row's version; empty when it was never written.
         etag: Bytes,
-        /// When what was found ends; [`Hlc::ZERO`] for never.
+        /// When the value expires, or [`Hlc::ZERO`] for never.
         expires_at: Hlc,
     },
-    /// To a write.
+    /// The result of a write.
     Written {
-        /// The row's version right after the write; empty when there are several.
+        /// The row's version right after the write. Empty if the write changed several rows.
         etag: Bytes,
-        /// A counter's or quota's value right after the write as this replica sees it; 0 for anything else, and for several.
+        /// The value of a counter or quota on this replica right after the write. It is 0 for other types, and if the
+        /// write changed several rows.
         total: i64,
     },
-    /// To a scan.
+    /// The result of a scan.
     Page {
         /// The rows, in order.
         rows: Vec<ScannedRow>,
-        /// Where to go on; `None` at the end of the range.
+        /// The storage key at which the scan continues, or `None` at the end of the range.
         next: Option<Bytes>,
     },
 }
 
-/// How a strong operation was decided; of several at once, the last in this order.
+/// How a strong operation was decided. A combined receipt reports the path that is listed last here.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Path {
     /// A read whose newest ballot was proven chosen: one round trip.
@@ -382,14 +386,14 @@ pub enum Path {
     Delegated,
     /// A quorum promised, then a quorum accepted: two round trips.
     Prepared,
-    /// The key is contended: another coordinator proposed it together with operations of its own.
+    /// The key was contended, and another coordinator proposed the operation together with its own.
     Combined,
-    /// The node had written the key last: the ballot was promised with that write, and accepted now: one round trip.
+    /// Accepted under a ballot that this node reserved during its previous write to the key: one round trip.
     Repeated,
 }
 
 impl Path {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Path; 6] = [
         Path::Proven,
         Path::Helped,
@@ -412,11 +416,11 @@ impl Path {
     }
 }
 
-/// What a reply is worth: carried by every one.
+/// The guarantee that a request achieved, and its cost. Every reply has a receipt.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Receipt {
-    /// Upper bound of the staleness of what was read: everything acknowledged in any region longer
-    /// ago than this was seen. `None` when some region was never heard of. Strong reads: zero.
+    /// An upper bound on the staleness of a read. The read observed every write that any region acknowledged longer ago
+    /// than this. It is zero for strong reads, and `None` if the node has never heard from some region.
     pub staleness: Option<Duration>,
     /// The nodes that took part.
     pub replicas: Vec<NodeId>,
@@ -424,21 +428,21 @@ pub struct Receipt {
     pub regions: Vec<RegionId>,
     /// For a write: the regions in which it was durable when the reply left.
     pub durable_regions: Vec<RegionId>,
-    /// Round trips between regions that were paid, one after the other.
+    /// The number of sequential round trips between regions.
     pub wan_round_trips: u8,
-    /// How a strong operation was decided in the end; `None` below strong.
+    /// How a strong operation was finally decided, or `None` at other levels.
     pub path: Option<Path>,
     /// Whether eventual state was absorbed into the strong value for this request.
     pub absorbed: bool,
     /// Whether a concurrent write was merged or overwritten by this request.
     pub merged: bool,
-    /// The node that served it, when that was not the one asked.
+    /// The node that served the request, if it was forwarded.
     pub forwarded_to: Option<NodeId>,
 }
 
 impl Receipt {
-    /// Adds what a further part of one request was worth: the worst of both, in everything but the round trips,
-    /// which depend on whether the parts were asked side by side.
+    /// Adds the receipt of another part of the same request, keeping the weaker guarantee. The round trips are left to
+    /// the caller, because they depend on whether the parts ran concurrently.
     pub fn join(&mut self, part: &Receipt) {
         fn add<T: Copy + Ord>(all: &mut Vec<T>, more: &[T]) {
             all.extend_from_slice(more);
@@ -458,20 +462,21 @@ impl Receipt {
 /// A reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
-    /// What was found or done.
+    /// The result of the request.
     pub answer: Answer,
-    /// The level that was reached; never below the one asked for.
+    /// The level that was achieved. It is never below the requested level.
     pub level: Level,
     /// The session's context after this reply.
     pub context: Context,
-    /// A server clock value: what a later request may name as `issued`.
+    /// A server timestamp, which a later request can use as `issued` in its request ID.
     pub hlc: Hlc,
-    /// What the reply is worth.
+    /// The guarantee that the request achieved, and its cost.
     pub receipt: Receipt,
 }
 
 impl Reply {
-    /// Adds a further part's level, context, clock and receipt; the answer and the round trips are the caller's.
+    /// Adds the level, context, timestamp and receipt of another part of the same request. The caller combines the
+    /// answers and the round trips.
     pub fn join(&mut self, part: &Reply) {
         self.level = self.level.min(part.level);
         self.context.join(&part.context);
@@ -480,63 +485,64 @@ impl Reply {
     }
 }
 
-/// Whether a refused request left anything behind.
+/// Whether a failed request took effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Applied {
-    /// Surely not.
+    /// The request definitely did not take effect.
     No,
-    /// It may have been, or may still be.
+    /// The request may have taken effect, or may still take effect.
     Maybe,
 }
 
-/// Why a request was refused. The names are stable: clients branch on them.
+/// The reason for an error. The names are stable, because clients branch on them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Reason {
-    /// The topology names no such keyspace.
+    /// The keyspace is not in the topology.
     UnknownKeyspace,
-    /// The keyspace's type does not know the command.
+    /// The keyspace's value type does not support the command.
     WrongType,
-    /// The command is not offered at this level.
+    /// The command is not supported at this level.
     LevelNotSupported,
-    /// The keyspace takes strong writes only.
+    /// The keyspace accepts only strong writes.
     StrongOnly,
     /// A field is out of its bounds.
     Invalid,
     /// The counter would overflow.
     Overflow,
-    /// More was to be taken from a quota than is left.
+    /// The decrement exceeds the remaining amount of a quota.
     BelowZero,
-    /// Enough is left of a quota, but nodes that do not answer hold it.
+    /// The quota is large enough, but unreachable nodes hold the shares that are needed.
     SharesUnreachable,
-    /// The row holds as many concurrent values as it may.
+    /// The row has the maximum number of concurrent values.
     TooManySiblings,
-    /// The registers of a bundle would be too large together.
+    /// The registers of a bundle would exceed their total size limit.
     BundleFull,
     /// The compare-and-set's condition did not hold.
     ConditionFailed,
     /// No quorum is reachable from here.
     QuorumUnreachable,
-    /// The session's causes could not be covered in time.
+    /// The replica could not obtain the writes that the session has seen in time.
     SessionUnavailable,
     /// The answer would be staler than the read permits.
     TooStale,
-    /// What the session has seen may be lost with a disk. Told once: the refusal's context goes on without it.
+    /// Writes that the session has seen may have been lost with a disk. Reported once: the error contains a context
+    /// with which the session can continue.
     SessionLost,
     /// The deadline passed.
     DeadlineExceeded,
-    /// The request id is older than what is remembered, or was taken elsewhere.
+    /// The outcome is unknown, because the request ID is too old or another node handled the first attempt.
     UnknownOutcome,
-    /// Too much is waiting already.
+    /// Too many requests are already waiting.
     Overloaded,
-    /// This node keeps as many writes for others as it may, and nobody takes them.
+    /// This node has reached its limit of writes that other replicas have not received.
     BacklogFull,
-    /// This node lost data and refills; it takes no writes.
+    /// This node is recovering lost data, and does not accept writes.
     AwaitingReadmission,
     /// This node's clock is out of bounds.
     ClockOutOfBounds,
     /// The row's stored record is damaged here.
     Damaged,
-    /// This node holds no replica of the key and knows none that answers.
+    /// This node has no replica of the key, and cannot reach one.
     NotHere,
     /// This node's disk is full or failed.
     StoreFailed,
@@ -545,7 +551,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// All of them: the documented catalogue.
+    /// All variants, which the error reference documents.
     pub const ALL: [Reason; 25] = [
         Reason::UnknownKeyspace,
         Reason::WrongType,
@@ -574,7 +580,8 @@ impl Reason {
         Reason::ShuttingDown,
     ];
 
-    /// Whether a [`Command::Merge`] that is refused for this may be taken later, so that who merges late writes hands it in again.
+    /// Whether a [`Command::Merge`] that failed for this reason may succeed later. The task that merges late writes
+    /// retries such a merge.
     pub fn may_pass_for_merge(self) -> bool {
         matches!(
             self,
@@ -620,23 +627,24 @@ impl Reason {
     }
 }
 
-/// A refused request.
+/// The error with which a request failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
-    /// Why.
+    /// The reason for the error.
     pub reason: Reason,
     /// Whether anything was applied.
     pub applied: Applied,
-    /// What was wrong and what to do, for people; without keys and values.
+    /// A human-readable description of the problem and its fix. It contains no keys or values.
     pub message: String,
     /// For a failed condition: the row's version at that moment.
     pub etag: Bytes,
-    /// For a failed condition: what the session has seen by learning that. For a lost session: how it goes on.
+    /// For a failed condition, the session's context after it has observed the failure. For a lost session, the context
+    /// with which the session continues.
     pub context: Context,
 }
 
 impl Refusal {
-    /// A refusal that left nothing behind.
+    /// Creates an error for a request that did not take effect.
     pub fn not_applied(reason: Reason, message: impl Into<String>) -> Refusal {
         Refusal {
             reason,
@@ -647,7 +655,7 @@ impl Refusal {
         }
     }
 
-    /// A refusal that may have left something behind.
+    /// Creates an error for a request that may have taken effect.
     pub fn maybe_applied(reason: Reason, message: impl Into<String>) -> Refusal {
         Refusal {
             applied: Applied::Maybe,

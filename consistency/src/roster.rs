@@ -25,14 +25,15 @@ pub use crate::gap::Gap;
 pub use crate::quorum::ReplicaSet;
 pub use decree::{Decree, Tail};
 
-/// Replicas of which a region keeps a roster from the beginning. One alone has a roster only once it lost its data.
+/// The minimum number of replicas for which a region keeps a roster from the start. A single replica has a roster only
+/// after it has lost data.
 pub const REPLICAS_MIN: usize = 2;
 
-/// A roster's number. The version of the roster that let a node in is the *term* of its logs.
+/// A roster's version number. The version that admitted a node is the *term* of the node's logs.
 pub type Version = u64;
 
 impl ReplicaSet {
-    /// Whether a roster is one of its own.
+    /// Whether a roster belongs to this replica set.
     pub fn keeps(&self, roster: &Roster) -> bool {
         self.generation == 0 && roster.members.keys().eq(&self.nodes)
     }
@@ -44,27 +45,28 @@ pub type Ends = BTreeMap<(ShardId, Origin), Seq>;
 /// Whether a replica may write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Member {
-    /// Yes, to logs of this term.
+    /// The replica may write to logs of this term.
     Open(Version),
-    /// No. All its logs have ended.
+    /// The replica may not write. All of its logs have ended.
     Closed,
 }
 
-/// Set in the version of a stored roster of format 2 that lists logs which went on behind their ends. Those that still do have not ended.
+/// A flag in the version of a stored format 2 roster that lists logs that continued past their ends. Logs that still
+/// continue have not ended.
 const HAS_CONTINUED: u64 = 1 << 63;
 
-/// One roster.
+/// One version of a roster.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Roster {
     version: Version,
     members: BTreeMap<NodeId, Member>,
     ends: Ends,
-    /// In order of time.
+    /// The time ranges of lost writes, oldest first.
     gaps: Vec<Gap>,
 }
 
 impl Roster {
-    /// The first one, which nobody decides or stores: all these replicas write.
+    /// The initial roster, in which all replicas may write. It is neither decided nor stored.
     pub fn first(nodes: impl IntoIterator<Item = NodeId>) -> Roster {
         Roster {
             version: 0,
@@ -74,12 +76,12 @@ impl Roster {
         }
     }
 
-    /// Its number.
+    /// The version number.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Whose it is.
+    /// The replica set to which the roster belongs.
     pub fn set(&self) -> ReplicaSet {
         ReplicaSet {
             generation: 0,
@@ -87,17 +89,17 @@ impl Roster {
         }
     }
 
-    /// Whether somebody has decided it.
+    /// Whether the roster was decided, unlike the initial roster.
     pub fn is_decided(&self) -> bool {
         self.version > 0
     }
 
-    /// Whether it is the last one: all logs of its set have ended, and later ones go by seals.
+    /// Whether this is the final roster. All logs of its set have ended, and later logs use seals.
     pub fn is_last(&self) -> bool {
         self.members.values().all(|it| *it == Member::Closed)
     }
 
-    /// The times in which writes may have been lost, in order.
+    /// The time ranges in which writes may have been lost, oldest first.
     pub fn gaps(&self) -> &[Gap] {
         &self.gaps
     }
@@ -107,12 +109,12 @@ impl Roster {
         &self.members
     }
 
-    /// Every log of an ended term, with the seq of its last entry in it. One that is not among them was empty.
+    /// The last sequence number of each log in an ended term. A log that is not listed was empty.
     pub fn ends(&self) -> &Ends {
         &self.ends
     }
 
-    /// The term in which a replica may write; `None` when it may not, or is none of these.
+    /// The term in which a replica may write, or `None` if the replica is closed or is not a member.
     pub fn term(&self, node: NodeId) -> Option<Version> {
         match self.members.get(&node) {
             Some(Member::Open(term)) => Some(*term),
@@ -128,24 +130,24 @@ impl Roster {
         }
     }
 
-    /// Whether one more replica may be closed: a majority stays open. Any majority of the replicas has to meet one that
-    /// closed timestamp counts, since it may be the majority that lets a closed one in again.
+    /// Whether this replica can be closed while a majority stays open. Any majority could readmit a closed replica, so
+    /// every majority must contain an open replica, which the closed timestamp takes into account.
     pub fn may_close(&self, node: NodeId) -> bool {
         let open = self.members.values().filter(|m| **m != Member::Closed);
         self.term(node).is_some() && open.count() > majority(self.members.len())
     }
 
-    /// The next roster: a replica's logs end there, and it may write no more.
+    /// The next roster, which ends a replica's logs at `ends` and closes the replica.
     #[must_use]
     pub fn closing(&self, node: NodeId, ends: Ends) -> Roster {
         self.next(node, Member::Closed, ends)
     }
 
-    /// The last roster: the logs of all replicas end there.
+    /// The final roster, which ends the logs of all replicas at `ends`.
     #[must_use]
     pub fn last(&self, ends: &Ends) -> Roster {
         let close = |roster: Roster, node: &NodeId| {
-            // What a closed one holds of a log that no roster names is void.
+            // A closed replica's entries are void if no roster lists their log.
             let is_open = self.term(*node).is_some();
             let own = ends
                 .iter()
@@ -158,14 +160,14 @@ impl Roster {
         }
     }
 
-    /// The next roster: a replica's earlier logs end there, if they had not ended, and it may write new ones.
+    /// The next roster, which ends a replica's open logs at `ends` and lets the replica write new logs.
     #[must_use]
     pub fn opening(&self, node: NodeId, ends: Ends) -> Roster {
         self.next(node, Member::Open(self.version + 1), ends)
     }
 
-    /// The next roster of a region's only replica, which lost its data and votes again: its earlier logs end there, and
-    /// what it wrote within the gap may be nowhere.
+    /// The next roster after a region's only replica has lost data and votes again. Its earlier logs end at `ends`, and
+    /// its writes within the gap may be lost.
     #[must_use]
     pub fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
         let mut next = self.opening(node, ends);
@@ -175,7 +177,8 @@ impl Roster {
         next
     }
 
-    /// The same roster, where a replica's logs end no later than `held` says: their rest is nowhere.
+    /// The same roster with a replica's log ends lowered to the positions from `held`, because the later entries are
+    /// lost.
     #[must_use]
     pub fn shortened(mut self, node: NodeId, held: impl Fn(ShardId, Origin) -> Seq) -> Roster {
         for ((shard, origin), end) in &mut self.ends {
@@ -197,7 +200,7 @@ impl Roster {
         next
     }
 
-    /// Where the logs of one shard end that have ended.
+    /// The ends of one shard's ended logs.
     pub fn ends_of(&self, shard: ShardId) -> impl Iterator<Item = (Origin, Seq)> + '_ {
         let first = Origin {
             node: NodeId(0),
@@ -218,7 +221,7 @@ impl Roster {
     }
 }
 
-/// Where the logs end of which fenced replicas hold these prefixes: the longest of each.
+/// Computes the end of each log as the longest prefix that a fenced replica holds.
 pub fn longest(prefixes: impl IntoIterator<Item = ((ShardId, Origin), Seq)>) -> Ends {
     let mut ends = Ends::new();
     for (log, seq) in prefixes {
@@ -228,21 +231,22 @@ pub fn longest(prefixes: impl IntoIterator<Item = ((ShardId, Origin), Seq)>) -> 
     ends
 }
 
-/// Refused: something higher was promised, or the version asked for is not the next one. Nothing was changed.
+/// A rejection, because a higher ballot was promised or the requested version is not the next one. The acceptor is
+/// unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Nack {
     /// The ballot promised.
     pub promised: Ballot,
 }
 
-/// What one replica promised, accepted and refuses. Whoever changes it writes it durably before the answer leaves.
+/// One replica's votes and fences. The caller must store any change durably before it sends the response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acceptor {
     /// The highest ballot promised.
     pub promised: Ballot,
     /// The roster accepted and not known to be chosen, with its ballot.
     pub accepted: Option<(Ballot, Arc<Roster>)>,
-    /// Replicas whose entries of terms up to this are refused.
+    /// For each fenced replica, the last term whose entries are rejected.
     pub fences: BTreeMap<NodeId, Version>,
 }
 
@@ -257,8 +261,8 @@ impl Default for Acceptor {
 }
 
 impl Acceptor {
-    /// Promises a ballot for the roster after `known`, the newest one known here to be chosen, and to refuse
-    /// the entries of those that are to be closed, of every term up to now.
+    /// Promises a ballot for the roster after `known`, which is the newest roster known to be chosen. Also fences the
+    /// `closing` replicas for all terms so far.
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or `version` is not the next one.
@@ -278,7 +282,8 @@ impl Acceptor {
         Ok(self.accepted.clone())
     }
 
-    /// Whether [`Acceptor::accept`] would accept: whoever accepts has to hold the entries up to the new ends before.
+    /// Checks whether [`Acceptor::accept`] would succeed. The caller can then store the entries up to the new ends
+    /// before it accepts.
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or the roster is not the next one.
@@ -291,7 +296,7 @@ impl Acceptor {
         }
     }
 
-    /// Accepts a roster. The caller holds the entries up to its new ends durably, at the latest with this.
+    /// Accepts a roster. The caller must store the entries up to the new ends durably, no later than this vote.
     ///
     /// # Errors
     /// As [`Acceptor::check`].
@@ -307,8 +312,7 @@ impl Acceptor {
         Ok(())
     }
 
-    /// Takes over what another replica promised, accepted and refuses: this one may have decided that together with it,
-    /// and forgotten.
+    /// Merges another replica's votes and fences. This replica may have cast the same votes and then lost them.
     pub fn join(&mut self, other: &Acceptor) {
         self.promised = self.promised.max(other.promised);
         let newer = |(ballot, _): &&(Ballot, Arc<Roster>)| {
@@ -324,7 +328,7 @@ impl Acceptor {
         }
     }
 
-    /// A roster is known to be chosen: what was accepted for its version or an earlier one is settled.
+    /// Records that a roster is chosen, which settles any accepted roster of the same or an earlier version.
     pub fn learn(&mut self, chosen: &Roster) {
         if self
             .unresolved()
@@ -339,18 +343,18 @@ impl Acceptor {
         self.accepted.as_ref().map(|(_, roster)| roster.version)
     }
 
-    /// The newest roster accepted or known to be chosen: what this replica says of closed timestamps is not to be believed by
-    /// who knows no chosen roster as new as that.
+    /// The newest roster version that is accepted or known to be chosen. A peer must know a chosen roster of at least
+    /// this version before it relies on this replica's closed timestamps.
     pub fn newest(&self, known: &Roster) -> Version {
         self.unresolved().unwrap_or(known.version)
     }
 
-    /// Whether a replica's entries of a term are refused, whatever the roster says.
+    /// Whether a replica is fenced for a term, regardless of the roster.
     pub fn refuses(&self, node: NodeId, term: Version) -> bool {
         self.fences.get(&node).is_some_and(|fence| *fence >= term)
     }
 
-    /// Whether entries of a replica's logs of a term may be taken from it.
+    /// Whether this replica accepts entries of the given term from `node`.
     pub fn takes(&self, node: NodeId, term: Version, known: &Roster) -> bool {
         known.term(node) == Some(term) && !self.refuses(node, term)
     }
@@ -371,7 +375,7 @@ impl Encode for Member {
     }
 }
 
-/// One end as encoded.
+/// The encoded form of one log end.
 struct End((ShardId, Origin), Seq);
 
 impl Encode for End {
@@ -393,7 +397,7 @@ impl Encode for End {
 
 fn ends_from(input: &mut Decoder) -> Decoded<Ends> {
     let listed: Vec<End> = input.list("log ends")?;
-    // One map has one encoding.
+    // Require sorted keys, so that each map has one encoding.
     if !listed.is_sorted_by(|one, next| one.0 < next.0) {
         return Err(DecodeError::Malformed { what: "log ends" });
     }

@@ -5,10 +5,10 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, Row, ShardId};
 use crate::version::{Ballot, Origin, Seq};
 
-/// A deleted row, as the replica has it that leads the collection.
+/// A deleted row, as stored by the replica that leads the collection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tombstone {
-    /// Which row.
+    /// The row.
     pub row: Row,
     /// The digest of its state.
     pub state: u128,
@@ -16,68 +16,70 @@ pub struct Tombstone {
     pub accepted: Ballot,
 }
 
-/// What the others are asked to do.
+/// The step that the leader requests from the other replicas.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
-    /// Say whether you hold just this, and how far you know every log.
+    /// Report whether the tombstones match the local rows, and report the position in every log.
     Agree,
-    /// Drop the slots behind a watermark and retire the rows, once you have applied all that.
+    /// After applying the listed log entries, replace the slots with a watermark and retire the rows.
     Retire,
-    /// All have: forget the rows.
+    /// Remove the rows, which all replicas have retired.
     Forget,
 }
 
-/// A step of a collection; from the replica that leads it.
+/// The leader's request for one step of a collection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Collect {
-    /// In which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The sender's number for it.
+    /// The leader's number for the collection.
     pub round: u64,
-    /// What to do.
+    /// The requested step.
     pub step: Step,
-    /// The sender's clock when it began. Who has taken it over, and has applied what was logged then, has applied everything
-    /// that was written up to it.
+    /// The leader's timestamp at the start of the collection. A replica that has advanced its clock to this time, and
+    /// has applied the entries logged by then, has applied every write up to this time.
     pub moment: Hlc,
     /// The deleted rows.
     pub rows: Vec<Tombstone>,
-    /// The highest ballot that anybody had promised for one of them; from [`Step::Retire`] on.
+    /// The highest ballot that any replica had promised for one of the rows. Set from [`Step::Retire`] on.
     pub promised: Ballot,
-    /// Replicas that are left out, since their region was evicted. Who knows others as outdated does not answer.
+    /// The replicas that are excluded because their region was evicted. A replica that considers a different set
+    /// outdated does not respond.
     pub without: Vec<NodeId>,
-    /// How far the sender had applied each log when it began; from [`Step::Retire`] on how far anybody had logged it when all
-    /// agreed. Who has applied less is asked again.
+    /// The leader's applied position in each log at the start of the collection. From [`Step::Retire`] on, the highest
+    /// position that any replica had logged when all agreed. The request is repeated to a replica that has applied
+    /// less.
     pub logged: Vec<(Origin, Seq)>,
 }
 
-/// What a replica found about a deleted row.
+/// The result of comparing a tombstone with a replica's row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// It is as the asker says, or forgotten already.
+    /// The row matches the tombstone, or was already removed.
     Same,
-    /// Its slot has accepted less than the asker's, and would accept that.
+    /// The slot has accepted a lower ballot than the leader's slot, and would accept the leader's ballot.
     Behind,
-    /// Its slot has accepted more than the asker's or something else than the deletion, or promised a higher ballot: the
-    /// deletion has to be proposed once more.
+    /// The slot has accepted a higher ballot than the leader's slot or a value other than the deletion, or has promised
+    /// a higher ballot. The deletion must be proposed again.
     Ahead,
-    /// It is another one, not deleted, or being written.
+    /// The row has a different tombstone, is not deleted, or is being written.
     Other,
 }
 
-/// The answer to a step.
+/// The response to one step of a collection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Collected {
-    /// In which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The asker's number.
+    /// The leader's number for the collection.
     pub round: u64,
-    /// Which step it answers.
+    /// The step that was requested.
     pub step: Step,
-    /// One for each row asked about, in order.
+    /// One finding for each requested row, in order.
     pub findings: Vec<Finding>,
-    /// The highest ballot promised for one of them.
+    /// The highest ballot promised for one of the rows.
     pub promised: Ballot,
-    /// How far the sender has logged each log of the shard.
+    /// The sender's last logged position in each log of the shard.
     pub logged: Vec<(Origin, Seq)>,
 }
 

@@ -17,7 +17,8 @@ use crate::quorum::Voters;
 
 pub(crate) use zones::spread;
 
-/// What the rows of a keyspace are. Declared once, so that no two regions can create one key with two types.
+/// The type of a keyspace's rows. It is declared per keyspace, so two regions cannot create the same key with different
+/// types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ValueType {
     /// Bytes; the greatest stamp wins.
@@ -30,16 +31,16 @@ pub enum ValueType {
     Set,
     /// An estimate of how many different items were added.
     Distinct,
-    /// Bytes; a write replaces what its writer had read, and concurrent ones stand side by side.
+    /// Bytes. A write replaces the values that its client had read, and concurrent writes remain as siblings.
     Multi,
-    /// Named fields, each of a type of its own that is part of its name.
+    /// Named fields. Each field has its own type, which is part of its key.
     Map,
     /// The registers of one partition key as one strong object.
     Bundle,
 }
 
 impl ValueType {
-    /// All of them.
+    /// All variants.
     pub const ALL: [ValueType; 8] = [
         ValueType::Register,
         ValueType::Counter,
@@ -52,19 +53,19 @@ impl ValueType {
     ];
 }
 
-/// Whether a keyspace takes writes of different levels.
+/// Whether a keyspace accepts writes at different levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mixing {
-    /// A strong write beats every eventual write it had not seen nor that had seen it.
+    /// All levels are accepted. A strong write wins over every concurrent eventual write.
     StrongWins,
-    /// Only strong writes are taken, so that a compare-and-set is a complete guard.
+    /// Only strong writes are accepted, so no write can bypass a compare-and-set.
     StrongOnly,
 }
 
 /// One keyspace's policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Keyspace {
-    /// What its rows are.
+    /// The type of the keyspace's rows.
     pub value_type: ValueType,
     /// The regions that hold it, in order; none once it is purged.
     pub regions: Vec<RegionId>,
@@ -72,21 +73,21 @@ pub struct Keyspace {
     pub replicas: u16,
     /// How many shards it has.
     pub shards: u16,
-    /// Whether writes of different levels may meet on one key.
+    /// Whether the keyspace accepts writes below level strong.
     pub mixing: Mixing,
     /// The time to live of registers, counters and set elements; `None` if they do not expire. A register's write can override it.
     pub ttl: Option<Duration>,
 }
 
 impl Keyspace {
-    /// What a row of this keyspace holds; `None` when it has no such row. Never [`ValueType::Map`].
+    /// The type of a row in this keyspace, or `None` if the keyspace cannot contain the row. Never [`ValueType::Map`].
     pub fn holds(&self, row: &Row) -> Option<ValueType> {
         match self.value_type {
             _ if row.is_internal() => Some(ValueType::Register),
             ValueType::Map => row.field().map(|field| match field.field_type {
                 FieldType::Register => ValueType::Register,
                 FieldType::Counter => ValueType::Counter,
-                // A flag is the set of nothing but itself.
+                // A flag is stored like a set with a single element.
                 FieldType::Set | FieldType::Flag => ValueType::Set,
             }),
             value_type => {
@@ -106,12 +107,14 @@ pub struct Topology {
     pub regions: BTreeMap<RegionId, Vec<NodeId>>,
     /// The keyspaces; a keyspace's id is its position.
     pub keyspaces: Vec<Keyspace>,
-    /// [`KeyspaceId::SYSTEM`], if the cluster has one: of one shard, which lies where the first shard of the first keyspace does.
+    /// [`KeyspaceId::SYSTEM`], if the cluster has one. Its only shard has the same replicas as the first shard of the
+    /// first keyspace.
     pub system: Option<Keyspace>,
     /// Nodes that have left or are leaving, with their regions. Rows and logs still name them, so a number stays in its region.
     ///
-    /// From format 3 on, a later topology may give such a number to a new node. The proposer must ensure that the former node was not
-    /// given up, that every member knows a configuration without the former node, and that the former node can no longer connect.
+    /// From format 3 on, a later topology may give such a number to a new node. The proposer must ensure that the
+    /// former node was not force-removed, that every member knows a configuration without the former node, and that the
+    /// former node can no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
     /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,
@@ -123,12 +126,12 @@ impl Topology {
         self.regions.values().flatten().copied()
     }
 
-    /// Whether a node is one of them.
+    /// Whether a node is in the topology.
     pub fn has(&self, node: NodeId) -> bool {
         self.regions.values().any(|nodes| nodes.contains(&node))
     }
 
-    /// The region of a node, also of a former one.
+    /// The region of a current or former node.
     pub fn region_of(&self, node: NodeId) -> Option<RegionId> {
         self.regions
             .iter()
@@ -137,7 +140,7 @@ impl Topology {
             .or_else(|| self.former.get(&node).copied())
     }
 
-    /// What a row holds; `None` when there is no such row.
+    /// The type of a row, or `None` if the topology cannot contain the row.
     pub fn holds(&self, row: &Row) -> Option<ValueType> {
         self.keyspace(row.shard().keyspace)?.holds(row)
     }
@@ -150,7 +153,7 @@ impl Topology {
         }
     }
 
-    /// Every shard of every keyspace that lies somewhere, in order.
+    /// Every shard of every keyspace that is not purged, in order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let named = (0..).map(KeyspaceId).zip(&self.keyspaces);
         let system = self.system.iter().map(|it| (KeyspaceId::SYSTEM, it));
@@ -172,14 +175,14 @@ impl Topology {
             .filter(move |region| !self.read_only.contains(&(id, *region)))
     }
 
-    /// The replicas of a shard in those regions.
+    /// The replicas of a shard in its voting regions.
     pub fn voters(&self, shard: ShardId) -> Voters {
         Voters::new(self.replicas(shard)).within(self.voting_regions(shard.keyspace))
     }
 
     /// The replicas of a shard, by region.
     pub fn replicas(&self, shard: ShardId) -> BTreeMap<RegionId, Vec<NodeId>> {
-        // It has the voters of another shard: so no node ever waits for somebody on its account alone.
+        // The system shard shares the voters of another shard, so it never makes a node depend on an additional peer.
         let shard = match shard.keyspace {
             KeyspaceId::SYSTEM => ShardId {
                 keyspace: KeyspaceId(0),

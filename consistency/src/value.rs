@@ -63,27 +63,27 @@ pub use quota::Quota;
 pub use restore::Restorer;
 pub use siblings::{Seen, Siblings, Unwritable};
 
-/// What a register write wrote.
+/// The contents of a register write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Payload {
     /// The bytes, or `None` for a delete.
     pub value: Option<Bytes>,
-    /// When it ends; [`Hlc::ZERO`] for never. From then on it is shown as absent, and stored on.
+    /// When the value expires, or [`Hlc::ZERO`] for never. An expired value is still stored, but appears absent.
     pub expires_at: Hlc,
-    /// What it was written over.
+    /// The earlier writes that this write replaced.
     pub lineage: CausalHistory,
 }
 
-/// Who counts: a single writer of totals.
+/// A single writer with its own totals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Actor {
-    /// The chain of strong values; grows only along it.
+    /// All strong operations. Their totals grow only along the row's chain of chosen values.
     Strong,
     /// One origin's own entries.
     Origin(Origin),
 }
 
-/// The name of a strong add: the strong version it made, its ballot, its index in the group.
+/// The ID of a strong add: the strong version that it created, its ballot and its index in the batch.
 pub type StrongDot = (u32, Ballot, u16);
 
 /// One element of a set.
@@ -104,17 +104,17 @@ pub struct Element {
 /// The state of one row, or a change of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Of a register keyspace.
+    /// A register or a bundle.
     Register(LWWReg<Payload, Stamp>),
-    /// Of a counter keyspace.
+    /// A counter.
     Counter(Counter),
-    /// Of a set keyspace.
+    /// An element of a set.
     Element(Element),
-    /// Of a distinct keyspace.
+    /// A distinct count.
     Distinct(Distinct),
-    /// Of a quota keyspace.
+    /// A quota.
     Quota(Quota),
-    /// Of a multi keyspace.
+    /// The siblings of a `multi` row.
     Siblings(Siblings),
 }
 
@@ -131,12 +131,12 @@ const HAS_EXPIRIES: u8 = 2;
 pub struct Overflow;
 
 impl State {
-    /// A register write of what never ends by itself.
+    /// Creates a register write that never expires.
     pub fn register(stamp: Stamp, value: Option<Bytes>) -> State {
         State::written(stamp, value, None)
     }
 
-    /// A register write; its value ends so long after it. A delete has no end.
+    /// Creates a register write that expires `ttl` after its timestamp. A delete never expires.
     pub fn written(stamp: Stamp, value: Option<Bytes>, ttl: Option<Duration>) -> State {
         let ttl = ttl.filter(|_| value.is_some());
         let after = |ttl: Duration| stamp.hlc.plus_ms(ttl.as_millis() as u64);
@@ -178,15 +178,15 @@ impl State {
         }
     }
 
-    /// Whether a row that holds this type is in such a state: a bundle is stored as a register.
+    /// Whether this state is valid for a row of type `holds`. A bundle is stored as a register.
     pub fn fits(&self, holds: ValueType) -> bool {
         let value_type = self.value_type();
         value_type == holds || (value_type, holds) == (ValueType::Register, ValueType::Bundle)
     }
 
-    /// The least upper bound; `true` when it differs from what was there.
+    /// Merges `other` into this state, which becomes their least upper bound. Returns whether the state changed.
     ///
-    /// States of different types cannot meet: a row's type is its keyspace's.
+    /// Both states must have the same type, which the row's keyspace determines.
     pub fn merge(&mut self, other: &State) -> bool {
         match (self, other) {
             (State::Register(mine), State::Register(theirs)) => {
@@ -221,8 +221,8 @@ impl State {
         }
     }
 
-    /// The highest strong version that the state names: of a register's winning write, of an element's adds and removals, of
-    /// siblings and what they replaced. A counter names none.
+    /// The highest strong version in the state: in a register's winning write, an element's adds and removals, or
+    /// current and replaced siblings. It is 0 for other types.
     pub fn strong_version(&self) -> u32 {
         match self {
             State::Register(register) => register.marker.strong_version,
@@ -254,7 +254,7 @@ impl State {
         }
     }
 
-    /// The version of a register that holds the write of this stamp, whose value has expired or not.
+    /// The etag of a register whose winning write has this stamp.
     pub fn etag_of(stamp: &Stamp, expired: bool) -> Bytes {
         let etag = stamp.ordered_bytes();
         match expired {
@@ -271,7 +271,7 @@ impl State {
         }
     }
 
-    /// The version as a read tells it: that of siblings also says what the reader has seen, for who writes with it.
+    /// The etag that a read returns. For siblings, it includes the context that the reader passes to its next write.
     pub fn etag_of_read(&self, at: Hlc) -> Bytes {
         match self {
             State::Siblings(siblings) => siblings.etag_of_read(),
@@ -279,7 +279,7 @@ impl State {
         }
     }
 
-    /// Whether an etag that a client was told names the version that is shown at this moment.
+    /// Whether a client's etag identifies the version that is visible at time `at`.
     pub fn has_etag(&self, etag: &Bytes, at: Hlc) -> bool {
         match self {
             State::Siblings(siblings) => siblings.has_etag(etag),
@@ -309,7 +309,7 @@ impl State {
         }
     }
 
-    /// Bytes of all values that it holds.
+    /// The total size of the values, in bytes.
     pub fn size(&self) -> usize {
         match self {
             State::Siblings(siblings) => siblings.bytes(),
@@ -317,7 +317,7 @@ impl State {
         }
     }
 
-    /// A counter's value, what is left of a quota, or the estimate of a distinct; zero for other types.
+    /// A counter's value, the remaining amount of a quota, or the estimate of a distinct count. Zero for other types.
     ///
     /// # Errors
     /// [`Overflow`] when the actors' totals add up to more than 64 bits hold.
@@ -370,7 +370,7 @@ impl State {
     }
 }
 
-/// The entries that a clock names.
+/// The dots in a vector clock.
 fn dots(clock: &VClock<Origin>) -> impl Iterator<Item = Dot> + '_ {
     let dot = |(origin, seq): (&Origin, &u64)| Dot {
         origin: *origin,
@@ -383,7 +383,7 @@ fn raise<A: Ord + Clone + std::fmt::Debug>(clock: &mut VClock<A>, actor: A, to: 
     clock.apply(crdts::Dot::new(actor, to));
 }
 
-/// Takes the higher total of each actor; whether any was higher.
+/// Keeps the higher total of each actor. Returns whether `mine` changed.
 fn join<A: Ord + Clone + std::fmt::Debug>(mine: &mut VClock<A>, theirs: &VClock<A>) -> bool {
     let mut totals = theirs.dots.iter();
     let grows = totals.any(|(actor, total)| mine.get(actor) < *total);
@@ -434,7 +434,7 @@ impl Element {
         }
     }
 
-    /// The same without what it remembers of removed adds.
+    /// The same element without its record of removed adds.
     fn live(&self) -> Element {
         Element {
             adds: self.adds.clone(),
@@ -458,7 +458,7 @@ impl Element {
         self
     }
 
-    /// Whether all adds that it remembers as removed were made by log entries that are `known`.
+    /// Whether all removed adds were made by log entries that are `known`.
     pub fn removed_are(&self, known: impl Fn(Dot) -> bool) -> bool {
         self.removed_strong == 0 && dots(&self.removed).all(known)
     }
@@ -468,7 +468,7 @@ impl Element {
         dots(&self.adds)
     }
 
-    /// Whether no strong add is live, or one that was proposed up to this clock value.
+    /// Whether the live strong add, if there is one, was proposed at or before `moment`.
     pub fn strong_add_before(&self, moment: Hlc) -> bool {
         self.strong_add.is_none_or(|dot| dot.1.n <= moment.0)
     }

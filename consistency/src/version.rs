@@ -24,16 +24,16 @@ pub struct Origin {
 /// A position in an origin's log of one shard. The first entry has seq 1; 0 means none.
 pub type Seq = u64;
 
-/// The name of one log entry within its shard.
+/// The ID of one log entry within its shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Dot {
-    /// Who wrote it.
+    /// The origin that wrote the entry.
     pub origin: Origin,
     /// Its position in that origin's log.
     pub seq: Seq,
 }
 
-/// The name of one attempt on a row's strong register. `n` first, then the proposer.
+/// The ID of one attempt on a row's strong register. Ballots are ordered by `n`, and then by proposer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Ballot {
     /// Rises with every attempt; 0 only in [`Ballot::ZERO`].
@@ -52,7 +52,7 @@ impl Ballot {
         },
     };
 
-    /// The ballot right behind this one, of the same proposer. A clock that ticks twice in one step reserves both.
+    /// The same proposer's next ballot after this one. A clock that ticks twice in one step reserves both.
     pub fn following(self) -> Ballot {
         Ballot {
             n: self.n + 1,
@@ -61,30 +61,30 @@ impl Ballot {
     }
 }
 
-/// What made a write: an operation of a strong group, or a log entry.
+/// The source of a write: an operation in a strong batch, or a log entry.
 ///
-/// The order of the variants counts: at equal version and clock a ballot sorts below a dot.
+/// The order of the variants matters: with equal versions and timestamps, a ballot sorts below a dot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Tag {
-    /// The operation at `index` of the group chosen at this ballot.
+    /// The operation at this index in the batch that was chosen under this ballot.
     Strong(Ballot, u16),
-    /// The log entry of this name.
+    /// The log entry with this ID.
     Entry(Dot),
 }
 
 /// The version of a register write, globally unique; the greatest wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Stamp {
-    /// Strong writes this write had seen, itself included if it is one.
+    /// The number of strong writes that this write had seen, including itself if it is a strong write.
     pub strong_version: u32,
-    /// When, by the hybrid clock.
+    /// The timestamp of the write.
     pub hlc: Hlc,
-    /// What made it: the tie-breaker.
+    /// The source of the write, which breaks ties.
     pub tag: Tag,
 }
 
 impl Stamp {
-    /// The node that took the write.
+    /// The node that made the write.
     pub fn writer(&self) -> NodeId {
         match self.tag {
             Tag::Strong(ballot, _) => ballot.origin.node,
@@ -92,7 +92,7 @@ impl Stamp {
         }
     }
 
-    /// An order-preserving rendering: comparing the bytes compares the stamps.
+    /// An order-preserving encoding: the bytes compare in the same way as the stamps.
     pub fn ordered_bytes(&self) -> [u8; STAMP_BYTES] {
         let mut out = [0; STAMP_BYTES];
         out[..4].copy_from_slice(&self.strong_version.to_be_bytes());
@@ -111,7 +111,7 @@ impl Stamp {
         out
     }
 
-    /// When and by whom a version was written, from bytes that begin with its [rendering](Stamp::ordered_bytes).
+    /// Extracts the timestamp and the writer from bytes that start with a stamp's [encoding](Stamp::ordered_bytes).
     pub(crate) fn written(ordered: &[u8]) -> Option<(Hlc, NodeId)> {
         let node = if *ordered.get(12)? == 0 { 21 } else { 13 };
         let hlc = u64::from_be_bytes(*ordered.get(4..)?.first_chunk()?);
@@ -128,7 +128,7 @@ pub const STAMP_BYTES: usize = 29;
 pub struct ShardEpoch {
     /// Rises with every change of voters.
     pub n: u64,
-    /// Who proposed it: breaks ties between two proposers of one `n`.
+    /// The node that proposed the epoch. It breaks ties between two proposals of the same `n`.
     pub proposer: u16,
 }
 

@@ -11,14 +11,16 @@ use crate::mutants::{Mutant, Rules};
 use crate::record::Change;
 use crate::version::{Ballot, Stamp};
 
-/// The version that a change carries as chosen.
+/// The version in a change, if the change marks it as chosen.
 pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
     let is_chosen = change.chosen > Ballot::ZERO || rules.broken(Mutant::UnchosenTold);
     change.state.stamp().copied().filter(|_| is_chosen)
 }
 
-/// Whether a chosen version, in an entry of some clock, makes another one no news. Versions begin anew when a deletion is forgotten:
-/// but who logs a later value of a row has taken over the clock of the earlier one.
+/// Whether the chosen version `told`, from an entry with the timestamp `logged`, supersedes `version`.
+///
+/// Strong versions restart after a tombstone is collected, so the timestamps are also compared. A node that logs a
+/// later value of a row has advanced its clock past the earlier value.
 pub(super) fn outdoes(told: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
     match rules.broken(Mutant::OlderChosenTold) {
         true => told == *version,
@@ -27,7 +29,7 @@ pub(super) fn outdoes(told: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -
 }
 
 impl ChangeReader<'_> {
-    /// Tells one change of an entry, if it is chosen and news.
+    /// Reports one change of an entry, if it is chosen and newer than the versions already reported.
     pub(super) fn tell_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
         let (row, rules) = (&change.row, self.resolved.rules);
         let is_news = |it: &Stamp| {

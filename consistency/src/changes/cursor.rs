@@ -19,31 +19,32 @@ use crate::session::{Context, SessionToken, TokenError};
 
 const VERSION: u8 = 1;
 
-/// Stands before a place, which may be empty.
+/// The tag that precedes the scan position, which may be empty.
 const ROWS: u8 = 1;
 
-/// Where a reader is.
+/// A reader's position in a change stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// Every entry at or below these was told, and none above them; with the stage of moves that was known then.
+    /// The reader has received every entry at or below these timestamps, and none above them. Includes the rebalancing
+    /// stage at that time.
     pub times: Context,
-    /// While rows are read: those before this storage key were told.
+    /// While the stream reports existing rows, the reader has received the rows before this storage key.
     pub place: Option<Bytes>,
 }
 
-/// Why a cursor was refused.
+/// The reason why a cursor was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CursorError {
-    /// What may be wrong with a session token, too.
+    /// The cursor has one of the defects that a session token can have.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// It is of another keyspace, or of one that had the same name and was dropped.
+    /// The cursor belongs to another keyspace, or to a dropped keyspace with the same name.
     #[error("the cursor belongs to another keyspace")]
     OtherKeyspace,
 }
 
 impl Cursor {
-    /// Behind all that can be told now.
+    /// A cursor after all changes that can be reported now.
     pub fn now(resolved: &Resolved) -> Cursor {
         Cursor {
             times: resolved.times.clone(),
@@ -51,24 +52,25 @@ impl Cursor {
         }
     }
 
-    /// The same, and before the first row.
+    /// Like [`Cursor::now`], but the stream starts with the existing rows.
     pub fn rows(resolved: &Resolved) -> Cursor {
         Cursor::now(resolved).with_rows()
     }
 
-    /// At the same times, and before the first row.
+    /// The same timestamps, for a stream that starts with the existing rows.
     #[must_use]
     pub fn with_rows(self) -> Cursor {
         let place = Some(Bytes::new());
         Cursor { place, ..self }
     }
 
-    /// Before what was written from a moment on. Of a region that is not resolved so far: behind what is.
+    /// A cursor just before the writes at `moment`. A region that is not resolved up to that time starts at its
+    /// resolved timestamp.
     pub fn at(resolved: &Resolved, moment: Hlc) -> Cursor {
         Cursor::now(resolved).before(moment)
     }
 
-    /// Back to before what was written from a moment on.
+    /// Moves the cursor back to just before the writes at `moment`.
     #[must_use]
     pub fn before(self, moment: Hlc) -> Cursor {
         let (before, mut times) = (Hlc(moment.0.saturating_sub(1)), Context::new());
@@ -79,7 +81,8 @@ impl Cursor {
         Cursor { times, ..self }
     }
 
-    /// Whether a replica has all that was told. One that has not should be given some time.
+    /// Whether the replica has every entry that the reader has received. If not, the caller should give the replica
+    /// time to catch up.
     pub fn is_covered(&self, resolved: &Resolved) -> bool {
         let has = |it: &RegionId| self.times.get(*it) <= resolved.times.get(*it);
         let has_all =
@@ -95,8 +98,8 @@ impl Cursor {
         (Hlc::ZERO < newest && newest < resolved.horizon).then_some(resolved.horizon)
     }
 
-    /// As far as a replica has come. With more, it would call a version current that the reader has seen replaced, and never tell the
-    /// newer one again.
+    /// Limits the cursor to the replica's resolved timestamps. Otherwise, the replica could report a version as current
+    /// that the reader has seen replaced, and never report the newer version again.
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
@@ -105,7 +108,7 @@ impl Cursor {
         cursor
     }
 
-    /// Behind all that is resolved, or behind a clock value.
+    /// Advances the cursor to the resolved timestamps, but not beyond `cut`.
     pub(super) fn advanced(&self, resolved: &Resolved, cut: Option<Hlc>) -> Cursor {
         let mut cursor = self.clone();
         let told = resolved.each(|_, time| cut.map_or(time, |it| it.min(time)));
@@ -113,20 +116,22 @@ impl Cursor {
         cursor
     }
 
-    /// The page up to resolved times that cover it, where there is [no entry](Resolved::has_news) between.
+    /// The empty page up to the resolved timestamps. They must cover the cursor, and there must be [no
+    /// entry](Resolved::has_news) in between.
     pub fn without_news(&self, resolved: &Resolved) -> Page {
         let mut page = Page::empty(Cursor::now(resolved));
         page.lost = self.passes_losses(&page.cursor, resolved);
         page
     }
 
-    /// Whether entries at or below these clock values were told.
+    /// Whether the reader has received the entries at or below these timestamps.
     pub fn has_told(&self, clocks: &Context) -> bool {
         let mut clocks = clocks.iter();
         clocks.all(|(region, hlc)| hlc <= self.times.get(region))
     }
 
-    /// The losses whose ends lie between this cursor and the next one: so each reader learns of each once.
+    /// The ranges of lost writes that end between this cursor and `next`. Each reader therefore learns of each loss
+    /// once.
     pub(super) fn passes_losses(&self, next: &Cursor, resolved: &Resolved) -> Vec<(RegionId, Gap)> {
         if resolved.rules.broken(Mutant::LossNotStreamed) {
             return Vec::new();
@@ -143,7 +148,7 @@ impl Cursor {
             to,
         };
         let gaps = resolved.gaps.iter().copied().filter(is_passed);
-        // A cursor from an earlier stage may have passed lost writes of a node that has given up these shards since.
+        // A cursor from an earlier stage may have passed lost writes of a node that no longer holds these shards.
         let has_moved = self.times.stage() < next.times.stage()
             && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
         let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));
@@ -153,7 +158,7 @@ impl Cursor {
             .collect()
     }
 
-    /// As clients carry it.
+    /// Encodes the cursor for a client.
     pub fn encode(&self, cluster: ClusterId, keyspace: KeyspaceId) -> Bytes {
         let token = SessionToken::encode(cluster, &self.times);
         let mut out = vec![VERSION];
@@ -168,10 +173,11 @@ impl Cursor {
         out.into()
     }
 
-    /// Takes a client's cursor back.
+    /// Decodes a cursor from a client.
     ///
     /// # Errors
-    /// [`CursorError`] when it is damaged, newer, from the future, or of another cluster or keyspace.
+    /// [`CursorError`] if the cursor is damaged, has a newer format or a timestamp in the future, or belongs to another
+    /// cluster or keyspace.
     pub fn decode(
         (cluster, keyspace): (ClusterId, KeyspaceId),
         now: Now,

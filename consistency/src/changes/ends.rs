@@ -22,7 +22,8 @@ use crate::record::Record;
 use crate::replica::Resolved;
 use crate::topology::ValueType;
 
-/// The rows of a keyspace that end by themselves, as far as they are not forgotten. It may name too many.
+/// An index of the rows of a keyspace that have an expiry time and have not been collected. It may contain stale
+/// entries.
 #[derive(Debug, Default)]
 pub struct Ends {
     by_time: BTreeSet<(Hlc, Row)>,
@@ -30,10 +31,10 @@ pub struct Ends {
 }
 
 impl Ends {
-    /// Reads all rows to find them.
+    /// Builds the index by scanning all rows.
     ///
     /// # Errors
-    /// [`ChangesError`] where they are too many, or one is damaged.
+    /// [`ChangesError`] if too many rows expire, or if a row is damaged.
     pub fn find(store: &dyn Reader, resolved: &Resolved) -> Result<Ends, ChangesError> {
         let (mut ends, mut outcome) = (Ends::default(), Ok(()));
         let keyspace = resolved.topology.keyspace(resolved.keyspace);
@@ -71,7 +72,7 @@ impl Ends {
         row.flatten().map_or(Ok(()), |row| self.set(&row, ends))
     }
 
-    /// Goes on with all changes of the keyspace up to resolved times.
+    /// Updates the index with all changes to the keyspace up to the resolved timestamps.
     ///
     /// # Errors
     /// [`ChangesError::TooManyEnds`].
@@ -96,7 +97,7 @@ impl Ends {
         if let Some((row, before)) = self.by_row.remove_entry(row) {
             self.by_time.remove(&(before, row));
         }
-        // The name may lie in the bytes of a whole entry.
+        // Copy the key, because it may be a slice that keeps a whole log entry in memory.
         let own =
             (ends > Hlc::ZERO).then(|| Row::from_bytes(Bytes::copy_from_slice(row.as_bytes())));
         if let Some(row) = own.flatten() {
@@ -113,20 +114,20 @@ impl Ends {
         }
     }
 
-    /// Those that end after a clock value, the soonest first.
+    /// The rows that expire after `hlc`, earliest first.
     fn after(&self, hlc: Hlc) -> impl Iterator<Item = &(Hlc, Row)> {
         self.by_time
             .range((Hlc(hlc.0.saturating_add(1)), Row::FIRST)..)
     }
 
-    /// The first end after a clock value.
+    /// The first expiry time after `hlc`.
     pub fn next_after(&self, hlc: Hlc) -> Option<Hlc> {
         self.after(hlc).next().map(|it| it.0)
     }
 }
 
 impl ChangeReader<'_> {
-    /// The clock value behind which there is no room for ends, if so.
+    /// The timestamp at which the due expiries fill the page, or `None` if they all fit.
     pub(super) fn cut_for_ends(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
         let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);
         if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
@@ -142,7 +143,7 @@ impl ChangeReader<'_> {
         Ok(last.map(|it| it.0))
     }
 
-    /// Tells the ends between the cursor and the next one.
+    /// Reports the expiries between the cursor and `next`.
     pub(super) fn tell_ends(&mut self, ends: &Ends, next: &Cursor) -> Result<(), Damaged> {
         let (since, until) = (self.from.times.newest(), next.times.newest());
         let mut due: BTreeSet<_> = ends

@@ -12,13 +12,14 @@ use crate::replica::Resolved;
 use crate::session::Context;
 
 impl Resolved {
-    /// The same for a read that ends at some times at the latest.
+    /// Limits the resolved timestamps for a read that must end at or before `until`.
     #[must_use]
     pub fn between(&self, from: &Context, until: &Context) -> Resolved {
         let mut resolved = self.clone();
         resolved.times = Context::new();
         for (region, time) in until.iter() {
-            // All is here of a region that does not write these shards, and who begins to has taken over this clock.
+            // No entries are missing from a region that does not write these shards. A node that starts to write them
+            // has first advanced its clock past this moment.
             let most = match self.writers.contains(&region) {
                 true => self.times.get(region),
                 false => self.moment,
@@ -27,7 +28,7 @@ impl Resolved {
         }
         let stage = until.stage().min(self.times.stage());
         resolved.times.set_stage(stage);
-        // At level stable no cursor goes back.
+        // At level stable, a cursor never moves back.
         if self.is_stable {
             resolved.times.join(from);
         }
@@ -35,8 +36,8 @@ impl Resolved {
     }
 }
 
-/// Where a stream is that is at all of these times: at the least of them. But of a region that writes no more each node knows only the
-/// last entry of its own shards: there it is at the greatest.
+/// Combines the positions of several nodes by taking each region's minimum. A region that no longer writes gets the
+/// maximum instead, because each node knows only the last entry in its own shards.
 pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
     let mut met = Context::new();
     for (region, _) in all.iter().flat_map(|it| it.iter()) {
@@ -51,10 +52,10 @@ pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
     met
 }
 
-/// The page of all shards, out of those of some each.
+/// Combines pages that each cover some shards into one page for all shards.
 ///
 /// # Errors
-/// The times up to which all have to be read again, where they do not end at the same.
+/// If the pages end at different timestamps, returns the timestamps up to which all of them must be read again.
 pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
     let ends: Vec<&Context> = pages.iter().map(|it| &it.cursor.times).collect();
     let times = meet(&ends, |_| true);
@@ -75,7 +76,7 @@ pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
             }
         }
     }
-    // Rows behind the place come with a later page.
+    // A later page reports the rows from the combined scan position on.
     let place = joined.cursor.place.as_ref();
     let is_told =
         |it: &RowChange| it.kind != Kind::Row || place.is_none_or(|at| it.row.as_bytes() < at);

@@ -16,21 +16,21 @@ use crate::record::Entry;
 use crate::replica::{LogPosition, history_begin};
 use crate::version::{Origin, Seq};
 
-/// One log, read from some entry on.
+/// Reads one log, starting at a given entry.
 pub(super) struct LogReader {
     pub(super) shard: ShardId,
     origin: Origin,
     pub(super) region: RegionId,
-    /// Its last applied entry.
+    /// The log's last applied entry.
     pub(super) end: LogPosition,
-    /// The first entry that was not read from the store.
+    /// The first entry that has not been read from the store.
     next: Seq,
-    /// Those that were, with their sizes.
+    /// The entries that were read ahead, with their sizes.
     ahead: VecDeque<(Entry, usize)>,
 }
 
 impl ChangeReader<'_> {
-    /// The logs of the shards that are followed.
+    /// The logs of the selected shards.
     pub(super) fn logs(&self) -> Vec<LogReader> {
         let ends = self.resolved.log_ends.iter().copied();
         let followed = ends.filter(|it| self.filter.shards.binary_search(&it.0).is_ok());
@@ -49,11 +49,11 @@ impl ChangeReader<'_> {
 }
 
 impl LogReader {
-    /// Goes to the first entry above a clock value. Where history does not reach so far it goes to the first that there is, and returns
-    /// the clock value from which on none is missing.
+    /// Seeks to the first entry with a timestamp after `above`. If the history starts later, seeks to the oldest
+    /// retained entry and returns the time from which the log is complete.
     pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
         let (begin, mut missing) = history_begin(store, self.shard, self.origin)?;
-        // Readers are near the end as a rule: steps back from there double, until one has passed the place.
+        // Readers are usually near the end, so search backward from there in growing steps until one passes the target.
         let (mut low, mut high, mut step) = (begin, self.end.0, 1);
         let mut clock_high = self.end.1;
         while high > low + 1 {
@@ -72,7 +72,7 @@ impl LogReader {
         Ok((missing > above).then_some(missing))
     }
 
-    /// The clock of the next entry; `None` at the end.
+    /// The timestamp of the next entry, or `None` at the end.
     pub(super) fn peek(&mut self, store: &dyn Reader) -> Result<Option<Hlc>, ChangesError> {
         if self.ahead.is_empty() && self.next <= self.end.0 {
             self.read_ahead(store)?;
@@ -83,7 +83,7 @@ impl LogReader {
         Ok(self.ahead.front().map(|it| it.0.hlc))
     }
 
-    /// The entry that was peeked at, and its size.
+    /// Removes the entry that was peeked at, and returns it with its size.
     pub(super) fn take(&mut self) -> Option<(Entry, usize)> {
         self.ahead.pop_front()
     }
@@ -111,11 +111,11 @@ impl LogReader {
     }
 }
 
-/// The entries above a cursor and up to the resolved times.
+/// The entries above a cursor and up to the resolved timestamps.
 pub(super) struct MergedLogs {
-    /// Each with the resolved time of its region.
+    /// Each log with the resolved timestamp of its region.
     logs: Vec<(LogReader, Hlc)>,
-    /// The next entry of each log that has one: its rank, its writer, and the log's place in `logs`.
+    /// The next entry of each log that has one: its sort key, its origin, and the log's index in `logs`.
     order: BinaryHeap<Reverse<(Hlc, Origin, usize)>>,
     by_clock: bool,
 }
@@ -155,13 +155,13 @@ impl MergedLogs {
         Ok(())
     }
 
-    /// The clock of the next entry; `None` at the end.
+    /// The timestamp of the next entry, or `None` at the end.
     pub(super) fn next_clock(&self) -> Option<Hlc> {
         let Reverse((.., index)) = self.order.peek()?;
         self.logs[*index].0.ahead.front().map(|it| it.0.hlc)
     }
 
-    /// That entry, the region that logged it, and its size.
+    /// Removes the next entry, and returns it with the region that logged it and its size.
     pub(super) fn take(
         &mut self,
         store: &dyn Reader,

@@ -17,12 +17,12 @@ use crate::mutants::Mutant;
 use crate::record::Change;
 use crate::version::Stamp;
 
-/// Versions of the rows of one shard, with their places among the changes.
+/// Versions of the rows of one shard, with their indexes among the changes.
 type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
 
 impl ChangeReader<'_> {
-    /// Whether an entry up to the cursor may carry a version. None does below the version's own clock: who logs a value has taken over
-    /// the clock of who made it.
+    /// Whether an entry up to the cursor may contain this version. No entry is older than the version, because a node
+    /// that logs a value has advanced its clock past the value's timestamp.
     pub(super) fn may_be_told(&self, version: &Stamp) -> bool {
         let newest = self.from.times.newest();
         match self.resolved.rules.broken(Mutant::EqualClockIsNews) {
@@ -31,7 +31,7 @@ impl ChangeReader<'_> {
         }
     }
 
-    /// Whether a version is no news to who has passed a change of its row, in an entry of some clock.
+    /// Whether `version` is a repeat for a reader that has passed `change`, in an entry with the timestamp `logged`.
     fn has_told(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {
@@ -40,7 +40,7 @@ impl ChangeReader<'_> {
         }
     }
 
-    /// Takes out the doubtful versions that entries up to the cursor carry.
+    /// Removes the doubtful versions that already appear in entries up to the cursor.
     pub(super) fn leave_out_repeats(&mut self) -> Result<(), ChangesError> {
         let mut shards: BTreeMap<ShardId, RowVersions> = BTreeMap::new();
         for (place, stamp) in std::mem::take(&mut self.doubtful) {

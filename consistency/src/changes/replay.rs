@@ -20,8 +20,8 @@ use crate::record::{Change, Record};
 use crate::request::Found;
 use crate::value::State;
 
-/// A write that is logged within this time after a row has ended cannot follow the collection of the row's tombstone. Half of the
-/// minimum age of a collected tombstone leaves ample room for differences between clocks.
+/// A write that is logged within this time after a row was deleted or expired cannot follow the collection of the row's
+/// tombstone. Half of the minimum age of a collected tombstone leaves an ample margin for clock skew.
 const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
 
 /// The change of one row in a log entry.

@@ -13,7 +13,8 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 
 impl ChangeReader<'_> {
-    /// Tells rows from the cursor's place on while there is room, one at least; the next place, or `None` at the end.
+    /// Reports rows from the cursor's scan position until the page is full, but at least one. Returns the next
+    /// position, or `None` at the end.
     pub(super) fn tell_rows(&mut self) -> Result<Option<Bytes>, Damaged> {
         let (store, place) = (self.store, self.from.place.clone().unwrap_or_default());
         let (mut last, mut next, mut failed) = (Vec::new(), None, None);
@@ -62,7 +63,7 @@ impl ChangeReader<'_> {
     }
 }
 
-/// The shortest beginning of a key that lies behind the one before it.
+/// The shortest prefix of `key` that sorts after `before`.
 fn between(before: &[u8], key: &[u8]) -> Bytes {
     let common = before.iter().zip(key).take_while(|(a, b)| a == b).count();
     Bytes::copy_from_slice(&key[..key.len().min(common + 1)])

@@ -12,19 +12,21 @@ use crate::key::{NodeId, ShardId};
 use crate::quorum::Voters;
 use crate::topology::{Topology, ValueType};
 
-/// Whom moves do without, or have.
+/// The nodes that moves are skipping or have skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Absences {
-    /// The present stage does not wait for these.
+    /// The nodes for which the current stage does not wait.
     pub absent: BTreeSet<NodeId>,
-    /// Stages have ended without these, and they are not known to have caught up. Each with the last stage that it has done.
+    /// The nodes that missed a stage and are not known to have caught up, each with the last stage that it completed.
     pub missed: BTreeMap<NodeId, u64>,
-    /// The nodes of which all of those have heard. They listen to no others, so one of these has to stay and tell them the rest.
+    /// The nodes that all nodes in `missed` know. Those accept messages from no other node, so one of the known nodes
+    /// must stay to send them the later versions.
     pub known: BTreeSet<NodeId>,
 }
 
 impl Moves {
-    /// What `version` says if it begins the present stage anew without these nodes; `None` where the move to `to` needs one of them.
+    /// The moves in `version` if it restarts the current stage without the `absent` nodes. Returns `None` if the move
+    /// to `to` needs one of them.
     pub fn without(&self, to: &Topology, absent: &BTreeSet<NodeId>, version: u64) -> Option<Moves> {
         let under_way = self.under_way.as_ref()?;
         let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
@@ -44,7 +46,8 @@ impl Moves {
         })
     }
 
-    /// Whether a shard can get from its replicas in one topology to those in the other while some nodes are absent.
+    /// Whether a shard can move from its replicas in the first topology to those in the second while some nodes are
+    /// absent.
     fn moves_without(
         &self,
         shard: ShardId,
@@ -60,11 +63,13 @@ impl Moves {
             role(&old) == role(&new)
         };
         let has_absent = |replicas: &Voters| replicas.nodes().any(|it| absent.contains(&it));
-        // By the placement that it knows, an absent voter may take shares of former replicas that the next one gives to another.
+        // With its outdated placement, an absent voter could inherit shares of former replicas that the next placement
+        // gives to another node.
         let keyspace = topologies[1].keyspace(shard.keyspace);
         let may_take_shares =
             keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.voting);
-        // Entries of a node that is given up would come to light when no session waits for that writer any more.
+        // An absent node could reveal entries of a force-removed node after sessions have stopped waiting for that
+        // writer.
         let may_hide_entries = has_absent(&old.all) && old.all.nodes().any(|it| self.gives_up(it));
         let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
         old == new
@@ -85,7 +90,7 @@ impl Moves {
         }
     }
 
-    /// The absences if just these nodes have missed stages.
+    /// The absences if exactly these nodes have missed stages.
     pub(crate) fn missed_by(&self, nodes: impl Iterator<Item = NodeId>) -> Absences {
         let missed: BTreeMap<NodeId, u64> = nodes.map(|it| (it, self.done_by(it))).collect();
         Absences {
@@ -98,13 +103,13 @@ impl Moves {
         }
     }
 
-    /// The newest stage that a node is known to have done.
+    /// The newest stage that a node is known to have completed.
     pub fn done_by(&self, node: NodeId) -> u64 {
         let missed = self.absences.missed.get(&node);
         missed.copied().unwrap_or(self.done)
     }
 
-    /// Whether the present stage does not wait for a node: it is absent, or given up.
+    /// Whether the current stage skips a node, because the node is absent or force-removed.
     pub fn does_without(&self, node: NodeId) -> bool {
         self.absences.absent.contains(&node) || self.gives_up(node)
     }

@@ -15,14 +15,15 @@ use crate::limits::COPY_BYTES_PER_SECOND;
 use crate::quorum::is_majority;
 use crate::topology::{Keyspace, Topology};
 
-/// How far a move has come.
+/// The stage of a move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
-    /// New replicas copy rows and logs. Nobody counts on them.
+    /// New replicas copy rows and logs. They do not count toward quorums.
     Learning,
-    /// A strong operation needs a quorum of the old replicas and one of the new, which take over the votes of the old.
+    /// A strong operation needs quorums of both the old and the new replicas. The new replicas copy the votes of the
+    /// old ones.
     Joint,
-    /// The new replicas vote and serve. They fetch what the old ones wrote last.
+    /// The new replicas vote and serve clients. They fetch the last entries of the old replicas.
     Moved,
 }
 
@@ -39,20 +40,20 @@ impl Stage {
     }
 }
 
-/// A move that is under way. It leads to the topology of its configuration.
+/// A move in progress. Its target is the topology of its configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Move {
-    /// The topology before, without its former nodes, and with the keyspaces that were added since.
+    /// The previous topology, without its former nodes and with the keyspaces that were added since.
     pub from: Arc<Topology>,
-    /// The version that began it.
+    /// The configuration version that started the move.
     pub begun: u64,
-    /// How far it has come.
+    /// The current stage.
     pub stage: Stage,
-    /// Nodes that leave and are not waited for. Nothing is taken from them any more.
+    /// The force-removed nodes. The move does not wait for them, and accepts no more data from them.
     pub given_up: BTreeSet<NodeId>,
-    /// The regions in which a set of several replicas changes: their sets are followed by those of the generation `begun`.
+    /// The regions in which a set of several replicas changes. Their new replica sets have the generation `begun`.
     pub sealing: BTreeSet<RegionId>,
-    /// How many bytes a second each node copies at most in stage learning.
+    /// The maximum rate at which each node copies data in the `learning` stage, in bytes per second.
     pub max_rate: NonZeroU64,
 }
 
@@ -70,7 +71,8 @@ impl Move {
         })
     }
 
-    /// The same move with more keyspaces. Which regions seal is settled, and no shard may begin on a node that was given up.
+    /// Extends the move to the keyspaces that `next` adds. Fails if that would change the sealing regions, or if a
+    /// shard could start on a force-removed node.
     fn with_keyspaces_of(&self, next: &Topology) -> Result<Move, MoveRefused> {
         let from = Arc::new(with_keyspaces_of(&self.from, next)?);
         let fits = self.given_up.is_empty() && to_be_sealed(&from, next) == self.sealing;
@@ -81,52 +83,54 @@ impl Move {
         fits.then_some(wider).ok_or(MoveRefused::UnderWay)
     }
 
-    /// A node that was given up must not count again: one that lost data may have taken over votes without asking it.
+    /// Whether the move can be rolled back. A force-removed node must not count again, because a node that lost data
+    /// may have recovered its votes without that node.
     fn may_go_back(&self) -> bool {
         self.stage < Stage::Moved && self.given_up.is_empty()
     }
 }
 
-/// What a configuration says of moves; the default before the first one.
+/// The rebalancing state in a configuration. It has the default value before the first move.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Moves {
-    /// The one that is under way.
+    /// The move in progress.
     pub under_way: Option<Move>,
-    /// The version since which the roles of all replicas are as they are. It names the stage.
+    /// The version since which the roles of all replicas are unchanged. It identifies the current stage.
     pub since: u64,
-    /// The newest stage that has ended. Every node has done it, but for those that have missed it.
+    /// The newest stage that has ended. Every node has completed it, except for the nodes that missed it.
     pub done: u64,
-    /// The version in which a node of each region was given up last.
+    /// For each region, the last version in which one of its nodes was force-removed.
     pub losses: BTreeMap<RegionId, u64>,
-    /// The generation of each region's replica sets, before the move under way; 0 where none is named.
+    /// The generation of each region's replica sets before the move in progress. A region that is not listed has
+    /// generation 0.
     pub generations: BTreeMap<RegionId, u64>,
-    /// Whom they do without, or have.
+    /// The nodes that moves are skipping or have skipped.
     pub absences: Absences,
 }
 
-/// Why one topology can not follow another. Nothing was changed.
+/// The reason why a topology change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MoveRefused {
-    /// It numbers things otherwise, or a keyspace has another type or other shards.
+    /// The topology renumbers nodes or keyspaces, or changes a keyspace's type or shard count.
     Unrelated,
-    /// Another move is under way.
+    /// Another move is in progress.
     UnderWay,
-    /// The new replicas serve already, or a stage was done without nodes that were given up.
+    /// The move cannot be rolled back, because the new replicas already serve clients or nodes were force-removed.
     TooLateToGoBack,
-    /// It purges keyspaces, and moves data.
+    /// The change both purges keyspaces and moves data.
     Purges,
-    /// It adds a keyspace on which only regions vote that are on their way.
+    /// The change adds a keyspace whose voting regions are all still joining.
     OnlyInNewRegions,
-    /// This node is given up and does not leave.
+    /// This node is to be force-removed, but is still in the topology.
     Stays(NodeId),
-    /// Those that are given up may be the only ones to know something that was decided, or are needed to decide the next version.
+    /// The force-removed nodes may be the only ones that know a chosen value, or are needed to decide the next version.
     NoQuorumLeft,
-    /// Those that are left of the replicas in a region could not commit what they have begun.
+    /// The remaining replicas in a region would be a minority, and could not commit their pending entries.
     MinorityLeft,
 }
 
-/// Whether both have the same nodes in the same zones, and the keyspaces that both have lie on the same in the same roles, but for those that the other
-/// has purged.
+/// Whether both topologies have the same nodes in the same zones, and place their common keyspaces on the same nodes in
+/// the same roles. Keyspaces that `other` has purged are ignored.
 pub fn same_places(one: &Topology, other: &Topology) -> bool {
     let same = |(id, (a, b)): (KeyspaceId, (&Keyspace, &Keyspace))| {
         let vote_alike = one.voting_regions(id).eq(other.voting_regions(id));
@@ -136,18 +140,18 @@ pub fn same_places(one: &Topology, other: &Topology) -> bool {
     one.regions == other.regions && (0..).map(KeyspaceId).zip(both).all(same)
 }
 
-/// Whether some keyspace lies nowhere any more in a later topology. That is no move: each node deletes its shards when it hears of it.
+/// Whether `next` purges a keyspace. A purge is not a move: each node deletes the shards when it learns of the change.
 pub fn purges(before: &Topology, next: &Topology) -> bool {
     let mut both = before.keyspaces.iter().zip(&next.keyspaces);
     both.any(|(before, next)| next.regions.is_empty() && !before.regions.is_empty())
 }
 
 impl Moves {
-    /// What `version` says of moves, if it has the topology `next` after `before`, and gives these nodes up. The places from which a
-    /// move began take it back.
+    /// The moves in `version`, which changes the topology from `before` to `next` and force-removes the nodes in
+    /// `given_up`. A change back to the placement from which a move started rolls the move back.
     ///
     /// # Errors
-    /// [`MoveRefused`] when there can be no such version.
+    /// [`MoveRefused`] if the change is not allowed.
     pub fn followed_by(
         &self,
         (before, next): (&Topology, &Topology),
@@ -165,7 +169,8 @@ impl Moves {
         match (&self.under_way, same_places(before, next)) {
             (Some(it), true) if adds && !purges => {
                 (moves.under_way, moves.since) = (Some(it.with_keyspaces_of(next)?), version);
-                // Else a move that can not be taken back any more might have to wait for a region that is gone for long.
+                // Otherwise, a move that can no longer be rolled back might have to wait for a region that is down for
+                // a long time.
                 let absent = &self.absences.absent;
                 if !absent.is_empty() && moves.without(next, absent, version).is_none() {
                     return Err(MoveRefused::UnderWay);
@@ -194,7 +199,7 @@ impl Moves {
         );
         moves.give_up(next, given_up, version)?;
         if moves.since != self.since {
-            // Those that are left may not be enough without the absent.
+            // The remaining nodes may not form the quorums without the absent nodes.
             moves.absences.absent.clear();
         }
         Ok(moves)
@@ -215,7 +220,7 @@ impl Moves {
         let from = under_way.from.clone();
         for node in nodes.iter().filter(|node| from.has(**node)) {
             if under_way.given_up.insert(*node) {
-                // What was done under the stage so far may have counted on it.
+                // Restart the stage, because its progress so far may have relied on this node.
                 self.since = version;
                 let region = from.region_of(*node);
                 self.losses.extend(region.map(|it| (it, version)));
@@ -233,14 +238,14 @@ impl Moves {
         }
         let has_quorum = |shard| from.voters(shard).reached(stays);
         let is_known = || under_way.stage == Stage::Moved || from.shards().all(has_quorum);
-        // The deciders from before also decide the end of the move.
+        // The configuration voters of the old topology also decide the end of the move.
         match nodes.is_empty() || (deciders(&from).reached(stays) && is_known()) {
             true => Ok(()),
             false => Err(MoveRefused::NoQuorumLeft),
         }
     }
 
-    /// The same where the move under way goes at this rate, if one is named.
+    /// Sets the copy rate of the move in progress, if a rate is given.
     #[must_use]
     pub fn at_rate(mut self, max_rate: Option<NonZeroU64>) -> Moves {
         if let Some((under_way, max_rate)) = self.under_way.as_mut().zip(max_rate) {
@@ -249,7 +254,7 @@ impl Moves {
         self
     }
 
-    /// What `version` says when every node has done the present stage.
+    /// The moves in `version` after every node has completed the current stage.
     #[must_use]
     pub fn next_stage(&self, version: u64) -> Moves {
         let next = |it: &Move| {
@@ -276,7 +281,7 @@ impl Moves {
         moves
     }
 
-    /// The generation of a region's replica sets, and the one that the move under way leads to.
+    /// The generations of a region's replica sets before and after the move in progress.
     pub fn generations_of(&self, region: RegionId) -> [u64; 2] {
         let old = self.generations.get(&region).copied().unwrap_or(0);
         let sealing = self
@@ -286,14 +291,15 @@ impl Moves {
         [old, sealing.map_or(old, |it| it.begun)]
     }
 
-    /// Whether the move under way has given a node up.
+    /// Whether the move in progress has force-removed a node.
     pub fn gives_up(&self, node: NodeId) -> bool {
         let under_way = self.under_way.as_ref();
         under_way.is_some_and(|it| it.given_up.contains(&node))
     }
 }
 
-/// A topology with the further keyspaces of the next one. They begin on its nodes, which are there, and move with the others.
+/// Adds the new keyspaces of `next` to `before`. They start on the existing nodes, and move together with the other
+/// keyspaces.
 fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, MoveRefused> {
     let mut from = before.clone();
     let numbered = (0..).map(KeyspaceId).zip(&next.keyspaces);
@@ -302,7 +308,7 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
         keyspace
             .regions
             .retain(|it| before.regions.contains_key(it));
-        // Witnesses have fewer nodes than replicas, and keep to that.
+        // Ignore witness regions, which always have fewer nodes than the replication factor.
         let count = |topology: &Topology, region: &RegionId| {
             topology.regions.get(region).map_or(0, Vec::len)
         };
@@ -324,8 +330,8 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
     Ok(from)
 }
 
-/// The regions in which several replicas of some shard would be other ones, or more or fewer, or the first ones. Rosters, which know
-/// one set of nodes, are not kept there any more.
+/// The regions in which the change replaces, resizes or creates a set of several replicas. These regions stop using
+/// rosters, because a roster supports only one set of nodes.
 fn to_be_sealed(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
     let mut regions = BTreeSet::new();
     for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {

@@ -24,10 +24,10 @@ use crate::topology::Topology;
 pub struct Placement {
     old: Replicas,
     new: Replicas,
-    /// Both together, with joint quorums.
+    /// The old and new replicas together, with joint quorums.
     both: Replicas,
     regions: Vec<RegionSets>,
-    /// `None` where old and new are the same.
+    /// `None` if the old and new replicas are the same.
     stage: Option<Stage>,
 }
 
@@ -35,7 +35,7 @@ pub struct Placement {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Replicas {
     pub(super) all: Voters,
-    /// Those outside of read-only regions.
+    /// The replicas outside read-only regions.
     pub(super) voting: Voters,
 }
 
@@ -64,11 +64,12 @@ impl Replicas {
 /// The replica sets of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RegionSets {
-    /// The one that there is; none where the shard is on its way to the region.
+    /// The current set, or `None` if the shard is moving into the region.
     pub old: Option<ReplicaSet>,
-    /// The one that a move leads to, if that is another.
+    /// The set after the move, if it differs from the current set.
     pub new: Option<ReplicaSet>,
-    /// Who commits the entries of all of them; `None` where each set is one node, which commits its own.
+    /// The nodes that commit the entries of both sets. `None` if each set is a single node, which commits its own
+    /// entries.
     pub committers: Option<Committers>,
 }
 
@@ -80,7 +81,7 @@ impl RegionSets {
             Some(ReplicaSet { generation, nodes })
         });
         let stage = moves.under_way.as_ref().map(|it| it.stage);
-        // Nothing is taken from a set that is given up.
+        // A force-removed set takes no part in commits.
         let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| moves.gives_up(*it));
         let committing = match (&old, &new, stage) {
             (Some(old), Some(new), Some(Stage::Joint)) if !is_gone(old) => vec![old, new],
@@ -96,14 +97,14 @@ impl RegionSets {
         }
     }
 
-    /// Those that there are, the old one first.
+    /// The sets that exist, starting with the old set.
     pub fn iter(&self) -> impl Iterator<Item = &ReplicaSet> {
         self.old.iter().chain(&self.new)
     }
 }
 
 impl Placement {
-    /// That of a shard of a topology, to which a move may be under way.
+    /// The placement of a shard. During a move, `topology` is the target topology.
     pub fn of(topology: &Topology, moves: &Moves, shard: ShardId) -> Placement {
         let under_way = moves.under_way.as_ref();
         let new = Replicas::of(topology, shard);
@@ -121,7 +122,7 @@ impl Placement {
         }
     }
 
-    /// The same where the new set of a region commits alone from stage joint on. Only a mutant calls it.
+    /// The same placement, but a region's new set commits alone from the `joint` stage on. Only a mutant calls it.
     pub(crate) fn with_new_committers(&self) -> Placement {
         let mut placement = self.clone();
         for sets in &mut placement.regions {
@@ -134,7 +135,7 @@ impl Placement {
         placement
     }
 
-    /// The same with the quorums of the old replicas alone, or of the new. Only mutants call it.
+    /// The same placement, but with only the old or only the new quorums. Only mutants call it.
     pub(crate) fn with_one_quorum(&self, old: bool) -> Placement {
         let one = if old { &self.old } else { &self.new };
         let mut placement = self.clone();
@@ -142,7 +143,7 @@ impl Placement {
         placement
     }
 
-    /// The same where read-only regions vote. Only a mutant calls it.
+    /// The same placement, but read-only regions vote. Only a mutant calls it.
     pub(crate) fn with_all_voting(&self) -> Placement {
         let mut placement = self.clone();
         for it in [&mut placement.old, &mut placement.new, &mut placement.both] {
@@ -151,22 +152,22 @@ impl Placement {
         placement
     }
 
-    /// How far the shard has moved; `None` where it stays.
+    /// The stage of the shard's move, or `None` if the shard does not move.
     pub fn stage(&self) -> Option<Stage> {
         self.stage
     }
 
-    /// Whether other nodes hold it after the move, or vote on it.
+    /// Whether the move changes the shard's replicas or voters.
     pub fn has_other_replicas(&self) -> bool {
         self.old != self.new
     }
 
-    /// Who gets entries.
+    /// The replicas that receive log entries.
     pub fn holders(&self) -> &Voters {
         &self.both.all
     }
 
-    /// Whose entries a session may have seen.
+    /// The replicas whose entries a session may have seen.
     pub fn writers(&self) -> &Voters {
         match self.stage {
             Some(Stage::Learning) => &self.old.voting,
@@ -174,7 +175,7 @@ impl Placement {
         }
     }
 
-    /// Whose quorum decides strong operations.
+    /// The replicas that vote on strong operations.
     pub fn voters(&self) -> &Voters {
         match self.stage {
             Some(Stage::Joint) => &self.both.voting,
@@ -182,12 +183,12 @@ impl Placement {
         }
     }
 
-    /// Who serves writes and strong operations. A quorum of these knows everything that was decided.
+    /// The replicas that serve writes and strong operations. Any quorum of them knows every chosen value.
     pub fn servers(&self) -> &Voters {
         &self.serving().voting
     }
 
-    /// Who serves reads below level strong: the servers, and the replicas in read-only regions.
+    /// The replicas that serve reads below level strong: the servers, and the replicas in read-only regions.
     pub fn readers(&self) -> &Voters {
         &self.serving().all
     }
@@ -199,17 +200,17 @@ impl Placement {
         }
     }
 
-    /// Who holds the shard when the move has ended.
+    /// The replicas that hold the shard after the move.
     pub fn target(&self) -> &Voters {
         &self.new.all
     }
 
-    /// Whether a node has to take over the votes of the others now.
+    /// Whether a node must copy the votes of the other replicas in this stage.
     pub fn takes_votes(&self, node: NodeId) -> bool {
         self.voters().is_joint() && self.new.voting.contains(node)
     }
 
-    /// Whether a node is new here, and may lack anything.
+    /// Whether a node is a new replica that may still lack data.
     pub fn is_learner(&self, node: NodeId) -> bool {
         self.stage.is_some_and(|it| it < Stage::Moved)
             && self.new.all.contains(node)
@@ -221,13 +222,13 @@ impl Placement {
         self.regions.iter().flat_map(RegionSets::iter)
     }
 
-    /// Those of a node's region; none for who holds nothing.
+    /// The replica sets in a node's region, or `None` if the node does not hold the shard.
     pub fn sets_near(&self, node: NodeId) -> Option<&RegionSets> {
         let has = |sets: &&RegionSets| sets.iter().any(|it| it.has(node));
         self.regions.iter().find(has)
     }
 
-    /// Who commits the entries of a node; `None` where it does that alone.
+    /// The nodes that commit a node's entries, or `None` if the node commits them alone.
     pub fn committers(&self, node: NodeId) -> Option<&Committers> {
         self.sets_near(node)?.committers.as_ref()
     }

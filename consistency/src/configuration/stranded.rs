@@ -8,8 +8,9 @@ use crate::key::NodeId;
 use crate::topology::Topology;
 
 impl Moves {
-    /// Whether a change that leads to these moves adds a keyspace, or gives nodes up, so that the deciders or some shard have no quorum
-    /// without evicted nodes. Those begin anew only when such quorums vote, so they would never come back.
+    /// Whether a change that leads to these moves adds a keyspace or force-removes nodes, and leaves the configuration
+    /// voters or a shard without a quorum of nodes that are not evicted. Evicted nodes need such quorums to recover, so
+    /// they could never return.
     pub fn needs_evicted(
         &self,
         (before, next): (&Topology, &Topology),
@@ -25,8 +26,8 @@ impl Moves {
             && !(deciders(established).reached(stays) && next.shards().all(has_quorum))
     }
 
-    /// Whether a node that has lost data needs the votes of nodes that these moves give up. One that `remembers` has forgotten nothing that
-    /// its region counts on.
+    /// Whether a node that has lost data needs the votes of nodes that these moves force-remove. `remembers` is true
+    /// for a node that has kept all state on which its region relies.
     pub fn strands_lost(
         &self,
         next: &Topology,

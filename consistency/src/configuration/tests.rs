@@ -26,7 +26,7 @@ fn topology(nodes: &[u16]) -> Topology {
     }
 }
 
-/// The same after a node has left.
+/// The same topology after a node has left.
 fn without(mut topology: Topology, node: u16) -> Topology {
     let node = NodeId(node);
     topology
@@ -68,7 +68,7 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
         step(&none, (&before, &after), &[0]),
         Err(MoveRefused::Stays(NodeId(0)))
     );
-    // It is the only replica of some shard.
+    // Node 1 is the only replica of some shard.
     assert_eq!(
         step(&none, (&before, &after), &[1]),
         Err(MoveRefused::NoQuorumLeft)
@@ -107,7 +107,8 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
     );
     assert_eq!(meanwhile, Ok(with_more));
 
-    // A region with fewer nodes than replicas, as a witness has, costs a new keyspace none of them elsewhere.
+    // A region with fewer nodes than replicas, such as a witness, does not lower a new keyspace's replication factor in
+    // other regions.
     let mut wide = before.clone();
     wide.regions.values_mut().next().unwrap().push(NodeId(9));
     wide.keyspaces.push(Keyspace {

@@ -11,21 +11,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{escape, escaped, unescape};
 
-/// What a field holds.
+/// The type of a map field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum FieldType {
     /// Bytes; the greatest stamp wins.
     Register,
     /// A sum of increments and decrements.
     Counter,
-    /// Elements, each in a row of its own; a concurrent add wins over a remove.
+    /// Elements, each in its own row. A concurrent add wins over a remove.
     Set,
-    /// On or off; a concurrent on wins over an off.
+    /// On or off. Turning the flag on wins over turning it off concurrently.
     Flag,
 }
 
 impl FieldType {
-    /// All of them.
+    /// All variants.
     pub const ALL: [FieldType; 4] = [
         FieldType::Register,
         FieldType::Counter,
@@ -43,19 +43,19 @@ impl FieldType {
     }
 }
 
-/// The name of one row of a map.
+/// The key of one row within a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Field {
-    /// Its name for people, may be empty.
+    /// The field's name, which may be empty.
     pub name: Bytes,
-    /// What it holds.
+    /// The field's type.
     pub field_type: FieldType,
-    /// The element, of a set only: else empty.
+    /// The element of a set field. Empty for other types.
     pub element: Bytes,
 }
 
 impl Field {
-    /// What stands in the place of the element.
+    /// Encodes the field as the element part of a storage key.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.name.len() + self.element.len() + 3);
         escape(&mut out, &self.name);
@@ -64,7 +64,7 @@ impl Field {
         out.freeze()
     }
 
-    /// Takes it back; `None` when it names no field.
+    /// Decodes a field. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Field> {
         let (name, rest) = escaped(bytes)?;
         let (letter, element) = rest.split_first()?;

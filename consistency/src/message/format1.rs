@@ -11,53 +11,53 @@ use crate::register::Watermark;
 use crate::roster::{Acceptor, Roster};
 use crate::version::{Ballot, ShardEpoch};
 
-/// The question of a node that forgot its votes and is to vote again.
+/// A request for votes from a node that has lost its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Readmit {
-    /// In which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// In which epoch it is to vote: the receiver adopts it before it answers.
+    /// The epoch in which the sender will vote. The receiver adopts it before it responds.
     pub epoch: ShardEpoch,
-    /// A ballot of the sender. A receiver of its region promises it for their next roster.
+    /// A ballot of the sender. A receiver in the same region promises it for their next roster.
     pub ballot: Ballot,
-    /// The slots asked for are those behind this storage key.
+    /// The request is for the slots after this storage key.
     pub after: Bytes,
-    /// How far the sender holds its own logs.
+    /// The sender's positions in its own logs.
     pub logs: Vec<Prefix>,
 }
 
-/// What a voter hands over to one that is readmitted: a page of what it promised and accepted.
+/// A page of a voter's promises and accepted values, for a node that is being readmitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Handover {
-    /// In which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The sender's epoch. Where it is not the one asked for, the page is empty.
+    /// The sender's epoch. If it differs from the requested epoch, the page is empty.
     pub epoch: ShardEpoch,
-    /// The slots are those behind this storage key; empty for the first page.
+    /// The page contains the slots after this storage key. Empty for the first page.
     pub after: Bytes,
     /// Storage keys of slots with their stored records, in order.
     pub slots: Vec<(Bytes, Bytes)>,
-    /// What goes with the last page.
+    /// The additional state that comes with the last page.
     pub rest: Option<HandoverRest>,
 }
 
-/// What a voter knows of a node that is readmitted, beside votes.
+/// The state other than votes that a voter sends to a node that is being readmitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandoverRest {
-    /// How far it holds the node's logs; 0 of those that it was only told of.
+    /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
     pub logs: Vec<Prefix>,
-    /// Entries of them that it holds beyond what the node does and that are not known to be committed.
+    /// The entries of those logs that the voter has, that the node lacks, and that are not known to be committed.
     pub tails: Vec<Run>,
-    /// Everything that the node wrote with a clock up to this is among what it holds.
+    /// The voter has everything that the node wrote up to this time.
     pub safe: Hlc,
-    /// The highest store sequence of the node that it saw.
+    /// The node's highest store sequence that the voter has seen.
     pub seen: u64,
-    /// What it promised and accepted of the next roster that it keeps with the node.
+    /// The voter's votes on the next roster that it shares with the node.
     pub acceptor: Option<Acceptor>,
-    /// The newest one that it knows to be chosen.
+    /// The newest roster that the voter knows to be chosen.
     pub roster: Option<Arc<Roster>>,
-    /// What stands in for slots that it dropped.
+    /// The watermark that replaces the voter's dropped slots.
     pub floor: Watermark,
-    /// Up to when it has retired deleted rows.
+    /// The time up to which the voter has retired tombstones.
     pub retired: Hlc,
 }

@@ -10,10 +10,10 @@ use crate::roster::Decree;
 type KeyspaceVisitor<'a> = dyn FnMut(KeyspaceId) + 'a;
 
 impl Message {
-    /// Names each keyspace, perhaps several times, of which the message holds or asks for values or names of rows.
+    /// Calls `each`, possibly several times, for every keyspace whose keys or values the message contains or requests.
     ///
-    /// Two kinds of answers do not say what they are of. That to a forwarded read of one row is made only for who got its request
-    /// through, and symbols are made only of shards that both nodes hold.
+    /// Two kinds of response do not identify their keyspace. The response to a forwarded read of one row exists only if
+    /// the request passed this check. Sketch symbols cover only shards that both nodes hold.
     pub fn keyspaces(&self, each: &mut dyn FnMut(KeyspaceId)) {
         match self {
             Message::Append(it) => each(it.shard.keyspace),
@@ -57,7 +57,7 @@ impl Message {
             }
             Message::Roster(decree) => of_decree(decree, each),
             Message::Relayed(envelope) => envelope.message.keyspaces(each),
-            // Clocks, positions in logs, and who is there.
+            // These messages contain only timestamps, log positions and membership.
             Message::Heartbeat(_)
             | Message::Chain(_)
             | Message::Committed { .. }

@@ -12,78 +12,82 @@ use crate::key::{KeyspaceId, Row, ShardId};
 use crate::sketch::{Secret, Symbols};
 use crate::version::{Origin, Seq};
 
-/// One message about rows that differ. Those of a comparison carry its number, which is one of few that its leader uses.
+/// A message of the repair protocol. The messages of a comparison carry its number, one of a few that its leader
+/// reuses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// What do you hold of these shards? Answered with the first symbols of a sketch.
+    /// Starts a comparison of some shards. The response contains the first symbols of a sketch.
     Compare {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
-        /// What its hashes are keyed with: random, so that nobody can choose rows whose hashes collide.
+        /// The hash key. It is random, so that a client cannot choose rows whose hashes collide.
         key: u64,
-        /// The first and the last of them: all in between that both hold.
+        /// The first and the last shard. The comparison covers all shards in this range that both nodes hold.
         shards: (ShardId, ShardId),
-        /// How many entries of their logs the sender has applied: who has others is to get those first.
+        /// The number of log entries that the sender has applied in these shards. A replica that lags must catch up
+        /// first.
         applied: Seq,
-        /// Whether somebody waits for the outcome.
+        /// Whether an operator is waiting for the outcome.
         urgent: bool,
     },
-    /// Not now: entries are on their way, or too much is being compared.
+    /// Postpones the comparison, because entries are in flight or too many comparisons are running.
     Later {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
     },
     /// Some consecutive symbols.
     Symbols {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
-        /// How many rows they are of.
+        /// The number of rows that the symbols cover.
         rows: u64,
         /// The symbols.
         symbols: Symbols,
     },
-    /// Those were not enough: send the next ones.
+    /// Requests more symbols, because the previous symbols were not enough.
     More {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
         /// The index of the first one.
         first: u32,
-        /// The index behind the last one.
+        /// The index after the last one.
         end: u32,
     },
-    /// Send me your rows with these hashes.
+    /// Requests the rows with these hashes.
     Send {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
-        /// The first halves of the hashes: now and then another row comes along. `None` for all rows, when too many differ.
+        /// The first halves of the hashes, which occasionally match an additional row. `None` requests all rows,
+        /// because too many differ.
         rows: Option<Vec<u32>>,
     },
-    /// Rows that the receiver lacks or holds in another state, to be joined with its own.
+    /// Rows that the receiver lacks or has in another state. The receiver merges them into its own rows.
     Rows {
-        /// The comparison.
+        /// The number of the comparison.
         number: u64,
-        /// The rows, each with the clock value up to which the sender had retired rows of its shard, and its record, as stored.
+        /// The rows, each with the time up to which the sender had retired tombstones in its shard, and its stored
+        /// record.
         rows: Vec<(Row, (Hlc, Bytes))>,
-        /// Whether none follow.
+        /// Whether these are the last rows.
         last: bool,
     },
-    /// My records of these rows are damaged: what do you hold?
+    /// Requests rows whose records are damaged at the sender.
     Fetch {
         /// The rows, all of one shard.
         rows: Vec<Row>,
     },
-    /// This.
+    /// The response to `Fetch`.
     Fetched {
-        /// The rows and their records, as stored; an empty one where there is none.
+        /// The rows and their stored records. The record is empty if the sender does not have the row.
         rows: Vec<(Row, Bytes)>,
         /// How far the sender has applied the logs of their shard.
         ends: Vec<End>,
-        /// Up to which clock value the sender has retired rows of that shard.
+        /// The time up to which the sender has retired tombstones in that shard.
         retired: Hlc,
     },
 }
 
-/// What the hashes of a comparison with this key are made with.
+/// Derives the hash secret of a comparison from its key.
 pub fn secret(key: u64) -> Secret {
     let both = (u128::from(key) << u64::BITS) | u128::from(!key);
     Secret::new(both.to_le_bytes())

@@ -5,57 +5,57 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
 use crate::version::{Ballot, Origin, Seq};
 
-/// One word about several shards, each of which is decided by itself.
+/// A message about the seals of several shards. Each shard is decided independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sealing {
-    /// Whose logs.
+    /// The node whose logs are being sealed.
     pub writer: NodeId,
-    /// The attempt.
+    /// The ballot of the attempt.
     pub ballot: Ballot,
-    /// What is said.
+    /// The kind of message.
     pub step: SealStep,
-    /// Of which shards, with as much as the step tells.
+    /// The shards, each with the details that this step needs.
     pub tails: Vec<Tail>,
 }
 
-/// What is said about a seal.
+/// The kind of a seal message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SealStep {
-    /// Take nothing under a lower ballot, and tell how far you hold the logs.
+    /// Asks a replica to reject lower ballots, and to report its positions in the logs.
     Prepare,
-    /// So far, under this ballot.
+    /// The sender has promised the ballot, and reports its positions.
     Promised,
-    /// Hold the logs up to these ends, and no further.
+    /// Asks a replica to store the logs up to exactly these ends.
     Accept,
-    /// I hold them so far only: tell me again, with the entries.
+    /// The sender has the logs only up to these positions, and needs the request again with the missing entries.
     Lacks,
-    /// I do.
+    /// The sender has stored the logs up to the proposed ends.
     Accepted,
-    /// A majority does: the logs are committed up to these ends.
+    /// A majority has accepted, so the logs are committed up to these ends.
     Chosen,
-    /// I have promised this ballot.
+    /// The sender rejects the request, because it has promised another ballot.
     Refused,
 }
 
 /// A writer's logs in one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tail {
-    /// Which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The ballot under which they were accepted; in a refusal the one that was promised.
+    /// The ballot under which the ends were accepted. In a rejection, the promised ballot.
     pub ballot: Ballot,
-    /// The newest term of which they may have entries.
+    /// The newest term from which the logs may contain entries.
     pub term: Ballot,
-    /// Whether the sender may have forgotten what it held.
+    /// Whether the sender may have lost entries that it once had.
     pub is_blank: bool,
-    /// Where each ends.
+    /// The end of each log.
     pub ends: Vec<(Origin, Seq)>,
     /// Entries that the receiver lacks.
     pub runs: Vec<Run>,
 }
 
 impl Tail {
-    /// One that tells nothing but its shard.
+    /// Creates an empty tail for a shard.
     pub fn of(shard: ShardId) -> Tail {
         Tail {
             shard,
@@ -67,13 +67,13 @@ impl Tail {
         }
     }
 
-    /// Where a log ends; one that is not named is empty.
+    /// The end of a log, or 0 if the log is not listed.
     pub fn end(&self, origin: Origin) -> Seq {
         let named = self.ends.iter().find(|it| it.0 == origin);
         named.map_or(0, |it| it.1)
     }
 
-    /// Takes of each log the longer one.
+    /// Extends each log to the higher of its two ends.
     pub fn lengthen(&mut self, other: &Tail) {
         self.term = self.term.max(other.term);
         for (origin, end) in &other.ends {
@@ -86,7 +86,7 @@ impl Tail {
 }
 
 impl Sealing {
-    /// Whether it tells what its sender will not take back, whatever happens to it.
+    /// Whether the message is a vote, which binds its sender even after a crash.
     pub fn is_vote(&self) -> bool {
         matches!(self.step, SealStep::Promised | SealStep::Accepted)
     }

@@ -12,92 +12,93 @@ use crate::register::{StrongValue, Watermark};
 use crate::roster::{Acceptor, Roster};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
-/// What is asked of a shard's votes.
+/// The parts of a shard's votes that a request asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Votes {
-    /// Nothing.
+    /// No votes.
     None,
     /// The ballots under which values were accepted.
     Ballots,
-    /// Those, and the values.
+    /// The ballots and the values.
     Values,
-    /// The same, but a value whose state is that of the sender's row has a digest for it: the asker has copied the rows.
+    /// Like `Values`, but a value's state is replaced by its digest if it equals the sender's row. The requester has
+    /// already copied the rows.
     BareValues,
 }
 
-/// What a question is for.
+/// The purpose of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Need {
-    /// The stage of a move. Voters answer, when they have done their part of it.
+    /// The requester is completing a stage of a move. Voters respond once they have completed their part of the stage.
     Stage,
-    /// The asker has lost data, and is to show the shard again. Everybody answers.
+    /// The requester has lost data, and needs the rows to serve the shard again. All replicas respond.
     Rows,
-    /// It is to vote again. Voters answer.
+    /// The requester has lost data, and needs the votes to vote again. Only voters respond.
     Votes(Rejoin),
 }
 
-/// On what terms a node that has lost data is to vote again.
+/// The parameters with which a node that has lost data resumes voting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejoin {
-    /// In this epoch: the receiver adopts it before it answers.
+    /// The epoch in which the sender will vote. The receiver adopts it before it responds.
     pub epoch: ShardEpoch,
-    /// A ballot of the sender. A receiver of its region promises it for their next roster.
+    /// A ballot of the sender. A receiver in the same region promises it for their next roster.
     pub ballot: Ballot,
-    /// How far the sender holds its own logs.
+    /// The sender's positions in its own logs.
     pub logs: Vec<Prefix>,
 }
 
-/// What a voter has kept of a node's lost store.
+/// The state that a voter has kept about a node's lost store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remains {
-    /// How far it holds the node's logs; 0 of those that it was only told of.
+    /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
     pub logs: Vec<Prefix>,
-    /// Entries of them that it holds beyond what the node does and that are not known to be committed.
+    /// The entries of those logs that the voter has, that the node lacks, and that are not known to be committed.
     pub tails: Vec<Run>,
-    /// Everything that the node wrote with a clock up to this is among what it holds.
+    /// The voter has everything that the node wrote up to this time.
     pub closed: Hlc,
-    /// The highest store sequence of the node that it saw.
+    /// The node's highest store sequence that the voter has seen.
     pub seen: u64,
-    /// What it promised and accepted of the next roster that it keeps with the node.
+    /// The voter's votes on the next roster that it shares with the node.
     pub acceptor: Option<Acceptor>,
-    /// The newest one that it knows to be chosen.
+    /// The newest roster that the voter knows to be chosen.
     pub roster: Option<Arc<Roster>>,
 }
 
-/// A question.
+/// A request for one page of a shard's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fetch {
-    /// About which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// The asker's number for it.
+    /// The request's number, which the reply repeats.
     pub round: u64,
-    /// What it is for.
+    /// The purpose of the request.
     pub need: Need,
     /// Which votes are wanted.
     pub votes: Votes,
-    /// Those behind this storage key.
+    /// The request is for the votes after this storage key.
     pub after: Bytes,
 }
 
-/// What a replica has accepted of a row.
+/// A replica's accepted ballot and value for a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Voted {
-    /// Which row.
+    /// The row.
     pub row: Row,
-    /// Under which ballot.
+    /// The accepted ballot.
     pub ballot: Ballot,
-    /// The value, if that was asked for.
+    /// The value, if it was requested.
     pub value: Option<Arc<StrongValue>>,
-    /// Where the value's state is left out: the digest of its encoding.
+    /// If the value's state is omitted, the digest of the state's encoding.
     pub bare: Option<u128>,
 }
 
-/// What was seen of a peer's starts and stores.
+/// The start numbers and store sequences that a node has seen from a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
     /// Messages of starts before this one are dropped.
     pub fence: u64,
-    /// The newest start heard of: the sequences of that one are not those of an earlier one.
+    /// The newest start seen. Its store sequences are tracked separately from those of earlier starts.
     pub start: u64,
     /// The highest store sequence seen in starts before that one.
     pub before: u64,
@@ -122,35 +123,35 @@ impl Encode for Seen {
     }
 }
 
-/// An answer.
+/// The response to a [`Fetch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// About which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// To which question.
+    /// The number of the request.
     pub round: u64,
-    /// The sender's epoch. Where [`Rejoin`] has named an older one, the page is empty.
+    /// The sender's epoch. If [`Rejoin`] specified an older epoch, the page is empty.
     pub epoch: ShardEpoch,
-    /// In order of rows.
+    /// The votes, in row order.
     pub votes: Vec<Voted>,
-    /// Behind which storage key there are more; `None` on the last page.
+    /// The storage key after which the next page starts, or `None` on the last page.
     pub next: Option<Bytes>,
-    /// How far the asker has to apply each log to have what the sender has.
+    /// The position up to which the requester must apply each log to match the sender.
     pub logs: Vec<(Origin, Seq)>,
-    /// What stands in for the slots that it has dropped.
+    /// The watermark that replaces the sender's dropped slots.
     pub watermark: Watermark,
-    /// Up to when it has retired deleted rows.
+    /// The time up to which the sender has retired tombstones.
     pub retired: Hlc,
     /// The closed timestamps of absent nodes.
     pub statements: Vec<Statement>,
-    /// What it has seen of them.
+    /// The start numbers and store sequences that the sender has seen from absent nodes.
     pub seen: Vec<(NodeId, Seen)>,
-    /// With the last page for [`Need::Votes`].
+    /// Present on the last page for [`Need::Votes`].
     pub remains: Option<Box<Remains>>,
 }
 
 impl Page {
-    /// A last page that tells nothing.
+    /// Creates an empty last page.
     pub fn empty(shard: ShardId, round: u64, epoch: ShardEpoch) -> Page {
         Page {
             shard,
@@ -168,17 +169,17 @@ impl Page {
     }
 }
 
-/// A word of a transfer.
+/// A message of a shard transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Transfer {
-    /// What do you hold?
+    /// A request for a page.
     Fetch(Fetch),
-    /// This.
+    /// The response to a request.
     Page(Page),
 }
 
 impl Transfer {
-    /// Which shard it is about.
+    /// The shard that the message refers to.
     pub fn shard(&self) -> ShardId {
         match self {
             Transfer::Fetch(it) => it.shard,
@@ -355,7 +356,7 @@ impl Encode for Transfer {
     }
 }
 
-/// Stands where a question says which votes it wants.
+/// The tag of a page. It takes the place of the [`Votes`] byte of a request.
 const PAGE: u8 = 0x80;
 
 #[cfg(test)]

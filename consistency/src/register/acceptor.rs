@@ -11,10 +11,10 @@ use crate::mutants::{Mutant, Rules};
 use crate::register::strong_value::StrongValue;
 use crate::version::Ballot;
 
-/// The acceptor's record of one row. An absent one promised and accepted nothing.
+/// An acceptor's record for one row. A missing slot has no promise and no accepted value.
 pub type Slot = Acceptor<StrongValue>;
 
-/// What was promised and accepted of one value.
+/// An acceptor's votes on one value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acceptor<V> {
     /// The highest ballot promised.
@@ -35,10 +35,10 @@ impl<V> Default for Acceptor<V> {
     }
 }
 
-/// Refused: a ballot was promised or accepted already. Nothing was changed.
+/// A rejection because of a ballot that was already promised or accepted. The acceptor is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Nack {
-    /// The ballot that stands in the way; its origin is the owner to yield to.
+    /// The conflicting ballot. Its origin is the row's owner, to which the proposer should yield.
     pub promised: Ballot,
 }
 
@@ -46,8 +46,8 @@ impl<V: PartialEq> Acceptor<V> {
     /// Promises a ballot: no lower one will be accepted from now on.
     ///
     /// # Errors
-    /// [`Nack`] unless it is above everything promised and not below the accepted one; a duplicate is
-    /// refused too, so that one ballot is prepared at most once.
+    /// [`Nack`] unless the ballot is above the promised ballot and not below the accepted ballot. A duplicate is also
+    /// rejected, so each ballot is prepared at most once.
     pub fn prepare(&mut self, ballot: Ballot) -> Result<(), Nack> {
         if ballot <= self.promised || ballot < self.accepted {
             return Err(self.nack());
@@ -56,9 +56,9 @@ impl<V: PartialEq> Acceptor<V> {
         Ok(())
     }
 
-    /// Accepts a value under a ballot; `true` when this was news.
+    /// Accepts a value under a ballot. Returns `true` if the acceptor's state changed.
     ///
-    /// Helpers re-send the same pair, so accepting it again is fine.
+    /// Accepting the same ballot and value again succeeds, because strong reads resend them.
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or another value was accepted under this one.
@@ -93,10 +93,10 @@ impl<V: PartialEq> Acceptor<V> {
         Ok(true)
     }
 
-    /// Promises the ballot that the proposer of the accepted value uses next; whether it is promised. It is not where a
-    /// higher one than the accepted was promised meanwhile.
+    /// Promises the next ballot of the accepted value's proposer, and returns whether that ballot is now promised.
+    /// Fails if another ballot above the accepted one was promised in the meantime.
     ///
-    /// Invariant: it is promised only by who holds the accepted value, so that the promise needs to report nothing.
+    /// Only an acceptor that has accepted the value gives this promise, so the promise does not need to report a value.
     pub fn promise_along(&mut self, next: Ballot, rules: Rules) -> bool {
         if self.promised <= self.accepted && next > self.accepted {
             if !rules.broken(Mutant::AlongNotPromised) {
@@ -114,7 +114,7 @@ impl<V: PartialEq> Acceptor<V> {
     }
 }
 
-/// The stored form of an accepted value: its ballot and itself.
+/// The stored form of an accepted value and its ballot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Accepted {
     /// The ballot.

@@ -18,56 +18,57 @@ use crate::register::proposer::Eventual;
 use crate::register::strong_value::{Operation, Outcome, StrongValue, put_each};
 use crate::version::Origin;
 
-/// A group as its coordinator hands it over.
+/// A batch as its coordinator sends it to another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch {
-    /// Whose group it is.
+    /// The coordinator that created the batch.
     pub proposer: Origin,
-    /// The proposer's number for the group: equal when it is proposed again, higher for each later one.
+    /// The proposer's number for the batch. A retry keeps the number, and each later batch has a higher one.
     pub group: u64,
-    /// The lowest number of a group that the proposer had not given up yet, at most that of this one: older ones are
-    /// never proposed again, so what became of them need not be remembered.
+    /// The lowest number among the proposer's unfinished batches, at most `group`. Older batches are never proposed
+    /// again, so their outcomes can be discarded.
     pub oldest: u64,
-    /// What to do, in order.
+    /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// What the proposer has applied of the row, unless a chosen value contains it: its sessions count on it, and it
-    /// need not be among the voters that answer. `None` beside its promise, which tells it.
+    /// The proposer's eventual state of the row, unless a chosen value contains it. The proposer's sessions rely on
+    /// this state, and the proposer may not be in the quorum. `None` if the batch is sent with the proposer's promise,
+    /// which reports the state.
     pub eventual: Option<Eventual>,
 }
 
-/// Groups that go out under one ballot, in order.
+/// The batches that are proposed under one ballot, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batches(pub Vec<Batch>);
 
-/// What a delegate made of a group, accepted at its slot.
+/// The result of a batch that a delegate has applied and accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Executed {
-    /// The value it accepted.
+    /// The accepted value.
     pub value: Arc<StrongValue>,
-    /// What became of each operation, once the value is chosen.
+    /// The outcome of each operation, which is valid once the value is chosen.
     pub outcomes: Vec<Outcome>,
     /// Whether eventual state was absorbed that the newest accepted value lacked.
     pub absorbed: bool,
-    /// Whether it answers a repeated request from what the value remembers.
+    /// Whether a retried request received its recorded outcome.
     pub recalled: bool,
-    /// The moment at which the operations were applied: what had expired by then was absent for them.
+    /// The time at which the operations were applied. They treated a value that had expired by then as absent.
     pub moment: Hlc,
 }
 
-/// What became of a group that another coordinator combined into its ballot.
+/// The result of a batch that another coordinator included in its proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Combined {
-    /// The chosen value, and the outcomes of this group's operations.
+    /// The chosen value, and the outcomes of this batch's operations.
     pub executed: Executed,
-    /// The voters that chose it.
+    /// The voters that accepted the value.
     pub voters: Vec<NodeId>,
-    /// Round trips between regions that it took since it joined.
+    /// The number of round trips between regions since the batch was included.
     pub round_trips: u8,
-    /// Whether more came by for the row: then the next group had better come here, too.
+    /// Whether more operations arrived for the row. If so, the next batch should also go to this coordinator.
     pub busy: bool,
 }
 
-/// Whether one of these groups holds a repeated request whose outcome the value remembers.
+/// Whether any of these batches contains a retried request whose outcome the value has recorded.
 pub fn recalls_any(value: &StrongValue, batches: &[Batch]) -> bool {
     let recalls = |batch: &Batch| value.recalls_any(&batch.operations);
     batches.iter().any(recalls)

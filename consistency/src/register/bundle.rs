@@ -15,19 +15,19 @@ use crate::limits::BUNDLE_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Bundle(BTreeMap<Bytes, Bytes>);
 
-/// What a write does to a bundle: all of it if every condition holds, else nothing.
+/// A conditional write to a bundle. All of its writes apply if every condition holds, and otherwise none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Alteration {
     /// The version that the bundle must have, as an etag.
     pub version: Option<Bytes>,
-    /// What registers must hold; `None` for nothing.
+    /// The expected values by sort key. `None` expects the register to be absent.
     pub conditions: Vec<(Bytes, Option<Bytes>)>,
-    /// What is written to registers; `None` deletes one.
+    /// The new values by sort key. `None` deletes the register.
     pub writes: Vec<(Bytes, Option<Bytes>)>,
 }
 
 impl Alteration {
-    /// Names and values in it, bytes.
+    /// The total size of the sort keys and values, in bytes.
     pub fn size(&self) -> usize {
         let parts = self.conditions.iter().chain(&self.writes);
         let value = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
@@ -36,15 +36,15 @@ impl Alteration {
 }
 
 impl Bundle {
-    /// What a register's bytes hold.
+    /// Decodes a bundle from a register's bytes.
     ///
     /// # Errors
-    /// [`DecodeError`] when they are no bundle.
+    /// [`DecodeError`] if the bytes are not a valid bundle.
     pub fn of(bytes: Option<&Bytes>) -> Decoded<Bundle> {
         bytes.map_or_else(|| Ok(Bundle::default()), Bundle::from_record)
     }
 
-    /// The bytes of the register that holds it; `None` when it is empty.
+    /// Encodes the bundle as a register's bytes. Returns `None` for an empty bundle.
     pub fn stored(&self) -> Option<Bytes> {
         (!self.0.is_empty()).then(|| self.to_record())
     }
@@ -65,7 +65,7 @@ impl Bundle {
         conditions.iter().all(holds)
     }
 
-    /// The bundle after these writes; `None` when it would be too large. One that gets smaller never is.
+    /// The bundle after these writes, or `None` if it would be too large. Writes that shrink the bundle always succeed.
     pub fn written(&self, writes: &[(Bytes, Option<Bytes>)]) -> Option<Bundle> {
         let mut after = self.clone();
         for (sort, value) in writes {

@@ -21,26 +21,26 @@ use crate::register::proposer::{Base, Promise};
 use crate::register::strong_value::Place;
 use crate::version::Ballot;
 
-/// What the replicas that a group came through have promised.
+/// The promises that a batch has collected along its route.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Promises {
-    /// Who, in order; the proposer first.
+    /// The replicas that promised, in order, starting with the proposer.
     pub by: Vec<NodeId>,
-    /// What they hold together.
+    /// Their merged states of the row.
     pub joined: Promise,
 }
 
-/// What a replica did with a group that came by.
+/// The result of handling a delegated batch at one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Taken {
-    /// It promised. More have to.
+    /// The replica promised, but more promises are needed.
     Promised(Promises),
-    /// It completed the quorum: it applied the group and accepted the result.
+    /// The replica completed the quorum, applied the batch and accepted the result.
     Executed(Executed),
 }
 
 impl Promises {
-    /// The proposer's own.
+    /// Starts with the proposer's own promise.
     pub fn of(proposer: NodeId, promise: Promise) -> Promises {
         Promises {
             by: vec![proposer],
@@ -49,11 +49,12 @@ impl Promises {
     }
 }
 
-/// Promises the ballot of `place` beside those who did, and executes the groups if that makes a quorum. `own` is what
-/// the replica holds; the slot in memory is changed, the caller writes it before the answer leaves.
+/// Adds this replica's promise for the ballot of `place`, and executes the batches if that completes a quorum. `own` is
+/// the replica's ID and its state of the row. The slot changes only in memory, so the caller must store it before
+/// responding.
 ///
 /// # Errors
-/// [`Nack`] when a ballot as high was promised; the slot is then as it was.
+/// [`Nack`] if an equal or higher ballot was promised. The slot is then unchanged.
 pub fn take(
     slot: &mut Slot,
     mut promises: Promises,
@@ -206,7 +207,7 @@ mod tests {
         let replicas = |n: u16| (RegionId(n as u8), (3 * n..3 * n + 3).map(NodeId).collect());
         let voters = Voters::new((0..3).map(replicas).collect());
         let mut slots = vec![Slot::default(); 9];
-        // What one of them accepted before counts, whoever applies the group.
+        // A value that any replica on the route has accepted counts, regardless of which replica applies the batch.
         let held = run(&mut slots[1], &Slot::default(), 3, &[put("held")]).unwrap();
         slots[0].prepare(ballot(5)).unwrap();
         let mut promises = Promises::of(NodeId(0), promise(&slots[0]));

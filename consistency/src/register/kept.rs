@@ -18,7 +18,7 @@ use crate::register::acceptor::Slot;
 use crate::register::proposer::Base;
 use crate::version::Ballot;
 
-/// The ballot that an accept asks for along with its own, and who promised it.
+/// The next ballot that an accept request reserves, and the acceptors that have promised it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Along {
     /// The ballot.
@@ -26,17 +26,17 @@ pub struct Along {
     promised: Tally,
 }
 
-/// A ballot that a quorum has promised for its proposer's next group.
+/// A ballot that a quorum has promised for the proposer's next batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kept {
     /// The ballot.
     pub ballot: Ballot,
-    /// The ballot before: that quorum accepted its value, and reports it.
+    /// The previous ballot. The quorum accepted its value, which is therefore the base of the next batch.
     pub after: Ballot,
 }
 
 impl Along {
-    /// Nobody has promised it yet.
+    /// Starts without promises.
     pub fn new(ballot: Ballot) -> Along {
         Along {
             ballot,
@@ -44,7 +44,7 @@ impl Along {
         }
     }
 
-    /// These promised it.
+    /// Starts with the promises of these acceptors.
     pub fn promised(ballot: Ballot, by: &[NodeId]) -> Along {
         Along {
             ballot,
@@ -52,12 +52,12 @@ impl Along {
         }
     }
 
-    /// An acceptor that took the value promised it, too.
+    /// Counts an acceptor that accepted the value and also promised the ballot.
     pub fn count(&mut self, node: NodeId) {
         self.promised.count(node);
     }
 
-    /// The ballot for the next group, if a quorum promised it when it accepted the value of ballot `after`.
+    /// The reserved ballot for the next batch, if a quorum promised it while accepting the value of ballot `after`.
     pub fn keep(&self, after: Ballot, voters: &Voters) -> Option<Kept> {
         let ballot = self.ballot;
         let promised = self.promised.reached(voters);
@@ -66,8 +66,9 @@ impl Along {
 }
 
 impl Kept {
-    /// What the next group rests on: the value of the ballot before, as the proposer's own slot holds it. `None` when
-    /// the slot does not, or has promised a higher ballot: somebody else came by, and a quorum has to be asked.
+    /// The base of the next batch: the previous ballot's value from the proposer's own slot. Returns `None` if the slot
+    /// has another value or has promised a higher ballot. Another proposer has then intervened, so the batch needs a
+    /// prepare phase.
     pub fn base(&self, slot: &Slot, rules: Rules) -> Option<Base> {
         let holds = slot.accepted == self.after || rules.broken(Mutant::KeptOnOldValue);
         (holds && slot.promised <= self.ballot).then(|| Base {

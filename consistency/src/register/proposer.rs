@@ -14,7 +14,7 @@ use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;
 
-/// A replica's eventual state of a row, with what its readers have seen.
+/// A replica's eventual state of a row, with the context that a read of it returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Eventual {
     /// The state.
@@ -23,14 +23,14 @@ pub struct Eventual {
     pub context: Context,
 }
 
-/// One acceptor's answer to a prepare.
+/// One acceptor's response to a prepare request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Promise {
     /// The ballot of its accepted value.
     pub accepted: Ballot,
     /// That value.
     pub value: Option<Arc<StrongValue>>,
-    /// Its eventual state, when the accepted value lacks something of it.
+    /// Its eventual state, if that contains writes that the accepted value lacks.
     pub eventual: Option<Eventual>,
 }
 
@@ -40,12 +40,12 @@ pub struct Attempt {
     /// The ballot; never used again.
     pub ballot: Ballot,
     tally: Tally,
-    /// What those who promised hold together.
+    /// The merged promises so far.
     joined: Option<Promise>,
     settled: bool,
 }
 
-/// What a quorum of promises adds up to: the value to apply the group to.
+/// The value to which a batch is applied, computed from a quorum of promises.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Base {
     /// The newest accepted value, with every reported eventual state absorbed.
@@ -59,7 +59,7 @@ pub struct Base {
 }
 
 impl Promise {
-    /// Takes in what another acceptor holds: the newer accepted value, and the eventual state that either reports.
+    /// Merges another acceptor's promise: keeps the newer accepted value, and merges the eventual states.
     pub fn join(&mut self, other: Promise) {
         if other.accepted > self.accepted {
             (self.accepted, self.value) = (other.accepted, other.value);
@@ -86,7 +86,7 @@ impl Attempt {
         }
     }
 
-    /// Counts a promise; the base once a quorum has promised.
+    /// Counts a promise. Returns the base once a quorum has promised.
     pub fn promise(
         &mut self,
         from: NodeId,
@@ -111,7 +111,8 @@ impl Attempt {
 }
 
 impl Base {
-    /// What acceptors hold together, once they are a quorum; `settled` if all reported the same accepted ballot.
+    /// Computes the base from the merged promises of a quorum. `settled` means that all of them reported the same
+    /// accepted ballot.
     pub fn of(joined: Promise, settled: bool, rules: Rules) -> Base {
         let mut base = Base {
             value: joined.value.as_deref().cloned().unwrap_or_default(),
@@ -125,14 +126,14 @@ impl Base {
         base
     }
 
-    /// Takes in what the coordinator itself has applied. A session was told that its coordinator covers all it has seen, and
-    /// the coordinator's own promise need not be among the quorum's: without this it could miss its own eventual writes.
+    /// Absorbs the coordinator's own eventual state. Sessions rely on that state, and the coordinator's promise may not
+    /// be in the quorum. Without this step, a session could miss its own eventual writes.
     pub fn absorb(&mut self, own: &Eventual, rules: Rules) {
         self.absorbed |= self.value.lacks(&own.state);
         self.value.absorb(&own.state, &own.context, rules);
     }
 
-    /// Takes in what the proposers of these groups have applied, where they handed them over.
+    /// Absorbs the eventual states that the proposers sent with these batches.
     pub fn absorb_all(&mut self, batches: &[Batch], rules: Rules) {
         let told = batches.iter().filter_map(|batch| batch.eventual.as_ref());
         for eventual in told.filter(|_| !rules.broken(Mutant::CombinedWithoutView)) {
@@ -140,8 +141,8 @@ impl Base {
         }
     }
 
-    /// Applies groups in order: the value to propose under the attempt's ballot, and the outcomes of all their
-    /// operations, to reply with once it is chosen.
+    /// Applies batches in order. Returns the value to propose under the attempt's ballot, and the outcomes of all
+    /// operations, which are valid once the value is chosen.
     pub fn propose(mut self, batches: &[Batch], place: Place) -> (Arc<StrongValue>, Vec<Outcome>) {
         if self.accepted == Ballot::ZERO {
             let mut floor = place.floor;
@@ -152,7 +153,7 @@ impl Base {
         }
         let mut outcomes = Vec::new();
         for batch in batches {
-            // At most 257 groups of 32 operations.
+            // There are at most 257 batches of 32 operations.
             let first = u16::try_from(outcomes.len()).unwrap_or(u16::MAX);
             outcomes.extend(self.value.apply_group(batch, first, place));
         }

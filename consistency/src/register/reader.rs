@@ -23,41 +23,41 @@ use crate::register::proposer::Eventual;
 use crate::register::strong_value::StrongValue;
 use crate::version::Ballot;
 
-/// One acceptor's answer to a strong read.
+/// One acceptor's response to a strong read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadAnswer {
     /// The ballot of its accepted value.
     pub accepted: Ballot,
-    /// The newest ballot it knows chosen: the newest that an applied log entry carried.
+    /// The newest ballot that it knows to be chosen, from an applied log entry.
     pub chosen: Ballot,
     /// The accepted value.
     pub value: Option<Arc<StrongValue>>,
-    /// Its eventual state, when the accepted value lacks something of it.
+    /// Its eventual state, if that contains writes that the accepted value lacks.
     pub eventual: Option<Eventual>,
 }
 
-/// The answers to one strong read.
+/// The responses to one strong read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Reading {
     answers: BTreeMap<NodeId, ReadAnswer>,
 }
 
-/// What the answers so far allow.
+/// The next action of a read, given the responses so far.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// More answers are needed.
+    /// More responses are needed.
     Wait,
-    /// This value is chosen and lacks nothing of the quorum's eventual state.
+    /// This value is chosen, and contains all of the quorum's eventual state.
     Chosen(Ballot, Arc<StrongValue>),
-    /// This value may be chosen: send it again under its own ballot to who lacks it.
+    /// This value may be chosen. Send it again under its original ballot to the acceptors that lack it.
     Resend(Ballot, Arc<StrongValue>),
-    /// The quorum holds eventual state beyond the chosen value, or the newest chosen value is not
-    /// among the answers: propose the read, so that it is absorbed.
+    /// Propose the read like a write. Either the quorum has eventual state that the value lacks, or no response
+    /// contains the newest chosen value.
     Absorb,
 }
 
 impl Reading {
-    /// Counts an answer and says what follows.
+    /// Counts a response, and returns the next action.
     pub fn answer(
         &mut self,
         from: NodeId,
@@ -74,12 +74,12 @@ impl Reading {
         }
     }
 
-    /// Who answered.
+    /// The acceptors that have responded.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.answers.keys().copied()
     }
 
-    /// Who accepted this ballot.
+    /// The acceptors that reported this ballot as accepted.
     pub fn accepted_by(&self, ballot: Ballot) -> impl Iterator<Item = NodeId> + '_ {
         self.answers
             .iter()
@@ -110,7 +110,7 @@ impl Reading {
             (true, false) => Decision::Chosen(accepted, value),
             (false, false) => Decision::Resend(accepted, value),
             (true, true) => self.with_eventual(accepted, value, rules),
-            // Sent again, the value would still lack it: a read returns all that its quorum holds.
+            // Resending would not add the eventual state, and a read must return everything that its quorum has.
             (false, true) => Decision::Absorb,
         }
     }
@@ -119,7 +119,8 @@ impl Reading {
         self.answers.values().filter_map(|a| a.eventual.as_ref())
     }
 
-    /// A proven value lacks eventual state of the quorum: it is not returned as it is.
+    /// Decides the read when the proven value lacks some of the quorum's eventual state, and so cannot be returned
+    /// unchanged.
     fn with_eventual(&self, ballot: Ballot, value: Arc<StrongValue>, rules: Rules) -> Decision {
         let agreed = self.answers.values().all(|a| {
             let first = self

@@ -41,38 +41,39 @@ const PROPOSERS_MAX: usize = 64;
 /// The value chosen under some ballot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StrongValue {
-    /// Strong writes so far. It stops at `u32::MAX`, where only counters and distinct counts accept further strong writes.
+    /// The number of strong writes so far. It stops at `u32::MAX`, where only counters and distinct counts accept
+    /// further strong writes.
     pub strong_version: u32,
-    /// The row's merged state, eventual writes absorbed so far included; `None` = never written.
+    /// The row's merged state, including the eventual writes absorbed so far. `None` if the row was never written.
     pub state: Option<State>,
-    /// The join of the contexts of its writers and of everything absorbed.
+    /// The merged session contexts of the value's writers and of all absorbed writes.
     pub deps: Context,
     groups: BTreeMap<Origin, Groups>,
     dedup: RequestIds,
     dedup_watermark: Hlc,
 }
 
-/// A proposer's groups that took effect and may still be proposed again.
+/// A proposer's batches that took effect and may still be proposed again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Groups {
-    /// Groups of lower numbers were given up.
+    /// Batches with lower numbers are finished or abandoned.
     watermark: u64,
-    /// When the last group took effect. It is never below the number of an applied group, and never decreases.
+    /// When the last batch took effect. It is never below the number of an applied batch, and never decreases.
     hlc: Hlc,
     groups: Vec<Group>,
 }
 
-/// A group: its number and the outcomes of its operations.
+/// The number of a batch and the outcomes of its operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Group {
     number: u64,
     outcomes: Vec<Outcome>,
 }
 
-/// What a strong operation does.
+/// The action of a strong operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Reads, and absorbs the quorum's eventual state by being proposed.
+    /// Reads the row. Proposing the read absorbs the quorum's eventual state.
     Read,
     /// Writes a register.
     Put(Bytes),
@@ -88,9 +89,9 @@ pub enum Action {
     AddElement,
     /// Cancels the observed updates: removes the row's element from its set or, from stored format 3 on, resets a counter.
     RemoveElement,
-    /// Counts an item.
+    /// Adds an item to a distinct count.
     AddItem(Bytes),
-    /// Writes a value in the place of the siblings that were seen, or with `None` deletes those.
+    /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
     Replace(Seen, Option<Bytes>),
 }
 
@@ -105,37 +106,37 @@ pub enum Expect {
     Value(Bytes),
 }
 
-/// A strong operation of a group.
+/// One strong operation in a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// What to do.
+    /// The action.
     pub action: Action,
-    /// The client's name for it.
+    /// The client's request ID.
     pub request: Option<RequestId>,
-    /// What the client's session had seen.
+    /// The client's session context.
     pub deps: Context,
     /// The time to live of the register, counter or element that it writes; `None` if the write does not expire.
     pub ttl: Option<Duration>,
 }
 
-/// What became of a strong operation.
+/// The outcome of a strong operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// A read: the state is that of the chosen value.
+    /// The operation was a read, which returns the state of the chosen value.
     Read,
-    /// It took effect; the etag of the row after it, and a counter's total.
+    /// The operation took effect.
     Done {
         /// The row's version right after the operation.
         etag: Bytes,
         /// A counter's value right after the operation, else 0.
         total: i64,
     },
-    /// The condition did not hold; the etag found. A linearized read.
+    /// The condition did not hold. The operation counts as a linearizable read.
     ConditionFailed {
         /// The row's version at that moment; empty when absent.
         etag: Bytes,
     },
-    /// The request id is older than what is remembered: it may have taken effect.
+    /// The request ID is too old to be recorded, so the request may have taken effect earlier.
     Unknown,
     /// It would overflow a counter or the strong version; not applied.
     Overflow,
@@ -145,33 +146,34 @@ pub enum Outcome {
     BundleFull,
 }
 
-/// Everything that groups need to know about where they are applied.
+/// The context in which batches are applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     /// The ballot under which the result will be proposed.
     pub ballot: Ballot,
-    /// The clock of whoever applies them. It is as late as every clock of the quorum that promised, so what a strong
-    /// operation has seen expired is absent for all later ones.
+    /// The timestamp of the node that applies the batches. It is not below the clock of any acceptor in the quorum, so
+    /// a value that expired for one strong operation is absent for all later ones.
     pub hlc: Hlc,
-    /// What the row holds.
+    /// The row's value type.
     pub value_type: ValueType,
-    /// What stands in for dropped values of the shard.
+    /// The watermark that replaces the shard's dropped values.
     pub floor: Watermark,
-    /// Sessions whose latest request id the value remembers:
-    /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX) in the product.
+    /// The number of sessions whose latest request ID the value records. In production, it is
+    /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX).
     pub dedup_sessions: usize,
     /// Rules in force.
     pub rules: Rules,
 }
 
 impl StrongValue {
-    /// The first value of a chain: there may have been one before, of which only the watermark is left.
+    /// Starts the first value of a chain above the watermark, which is all that remains of any earlier chain of the
+    /// row.
     pub fn begin_above(&mut self, watermark: &Watermark) {
         self.strong_version = self.strong_version.max(watermark.strong_version);
         self.dedup_watermark = self.dedup_watermark.max(watermark.issued);
     }
 
-    /// What has to stand in for this value when it is dropped, under a slot that promised this ballot.
+    /// The watermark that must replace this value if its slot, which has promised the given ballot, is dropped.
     pub fn watermark(&self, promised: Ballot) -> Watermark {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         let behind = |remembered: &Remembered| Hlc(remembered.id.issued.0 + 1);
@@ -191,7 +193,7 @@ impl StrongValue {
         self.watermark(promised)
     }
 
-    /// Takes eventual state in: the only way in which eventual writes become visible to strong
+    /// Merges eventual state into the value. This is the only way in which eventual writes become visible to strong
     /// operations.
     pub fn absorb(&mut self, state: &State, context: &Context, rules: Rules) {
         match &mut self.state {
@@ -244,34 +246,34 @@ impl StrongValue {
         out.put(&self.dedup_watermark);
     }
 
-    /// Whether the state lacks something of an eventual state.
+    /// Whether an eventual state contains writes that this value lacks.
     pub fn lacks(&self, eventual: &State) -> bool {
         eventual.beyond(self.state.as_ref())
     }
 
-    /// The row's version as it was written; empty when it never was.
+    /// The row's etag, ignoring expiry. Empty if the row was never written.
     pub fn etag(&self) -> Bytes {
         self.state.as_ref().map_or_else(Bytes::new, State::etag)
     }
 
-    /// The row's version as it is shown at this moment.
+    /// The etag that clients see at time `at`.
     fn etag_at(&self, at: Hlc) -> Bytes {
         let state = self.state.as_ref();
         state.map_or_else(Bytes::new, |state| state.etag_at(at))
     }
 
-    /// Whether the value ends by this moment.
+    /// Whether the value has expired by this time.
     pub fn ends_by(&self, moment: Hlc) -> bool {
         let state = self.state.as_ref();
         state.is_some_and(|state| state.is_expired(moment))
     }
 
-    /// Applies a group in order; one outcome per operation. Before it, under the same ballot, went `first` operations
-    /// of other groups.
+    /// Applies a batch in order, and returns one outcome per operation. `first` is the number of operations that
+    /// earlier batches applied under the same ballot.
     ///
-    /// A group that took effect before (found under the same proposer and number) is not applied
-    /// again: its outcomes come back, its reads see the present state. One below those that its proposer had under way
-    /// with its last was given up: a message was late, and nobody waits for it.
+    /// A batch that already took effect, identified by its proposer and number, is not applied again. It gets its
+    /// recorded outcomes, and its reads see the current state. A batch below the proposer's oldest unfinished batch is
+    /// not applied either: it comes from a delayed message, and no client is waiting for it.
     pub fn apply_group(&mut self, batch: &Batch, first: u16, place: Place) -> Vec<Outcome> {
         let operations = &batch.operations;
         if let Some(known) = self.groups.get(&batch.proposer) {
@@ -372,7 +374,7 @@ impl StrongValue {
         }
     }
 
-    /// What reads and failed conditions must not do: only a mutant does it.
+    /// Gives the register a new stamp on a read or a failed condition. This is a bug, so only a mutant does it.
     fn restamp(&mut self, index: u16, place: Place) {
         if !place.rules.broken(Mutant::ReadsRestamp) {
             return;
@@ -402,7 +404,7 @@ impl StrongValue {
         }
     }
 
-    /// Whether a bundle has the version that is expected, and its registers hold what is.
+    /// Whether a bundle has the expected version and the expected register values.
     fn meets_all(&self, alteration: &Alteration, at: Hlc) -> bool {
         let version = alteration.version.as_ref();
         version.is_none_or(|etag| self.meets(&Expect::Etag(etag.clone()), at))
@@ -427,12 +429,12 @@ impl StrongValue {
     }
 
     fn next_version(&self, index: u16, rules: Rules) -> u32 {
-        // A group that shared one version would let its own operations overwrite each other.
+        // If a batch shared one version, its operations could overwrite each other.
         let shared = rules.broken(Mutant::GroupSharesDot) && index > 0;
         self.latest_version().saturating_add(u32::from(!shared))
     }
 
-    /// The state that performing the operation merges in; `None` when the row can not take it.
+    /// The state that the operation merges into the row, or `None` if the row cannot accept the operation.
     fn change(&self, operation: &Operation, index: u16, place: Place) -> Option<State> {
         let version = self.next_version(index, place.rules);
         let index = match place.rules.broken(Mutant::GroupSharesDot) {
@@ -490,7 +492,8 @@ impl StrongValue {
         }
     }
 
-    /// What an operation on siblings merges in. One that looks at the row replaces what it finds; a put does not look.
+    /// The state that an operation on siblings merges into the row. A delete or compare-and-set replaces the current
+    /// siblings. A put does not read them, so it replaces none.
     fn siblings(&self, action: &Action, version: u32, rules: Rules) -> Option<State> {
         let found = || match &self.state {
             Some(State::Siblings(siblings)) => siblings.seen(),
@@ -532,7 +535,8 @@ impl StrongValue {
         Some(State::Counter(Counter::of(actor, totals)))
     }
 
-    /// What is known of a request id: its outcome, or that it may be older than memory goes.
+    /// The recorded outcome of a request ID, `Unknown` if its record may have been evicted, or `None` if the request is
+    /// new.
     fn recall(&self, id: RequestId, rules: Rules) -> Option<Outcome> {
         if rules.broken(Mutant::NoDedup) {
             return None;
@@ -544,7 +548,7 @@ impl StrongValue {
         }
     }
 
-    /// Whether one of these operations is a repeated request whose outcome is remembered.
+    /// Whether any of these operations is a retried request whose outcome is recorded.
     pub fn recalls_any(&self, operations: &[Operation]) -> bool {
         operations.iter().filter_map(|o| o.request).any(|id| {
             let known = self.dedup.get(id.session);
@@ -559,8 +563,8 @@ impl StrongValue {
                 known.id.seq < id.seq || place.rules.has_mutant(),
                 "a request is applied only if it is newer than the last request of its session"
             );
-            // One entry stands for all of its session's requests, whatever clock each was issued by:
-            // when it is evicted, the watermark must cover them all.
+            // One entry represents all requests of its session, whatever their issue times. When the entry is evicted,
+            // the watermark must cover all of them.
             id.issued = id.issued.max(known.id.issued);
         }
         self.dedup.insert(Remembered { id, outcome, hlc });

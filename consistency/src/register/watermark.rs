@@ -17,11 +17,11 @@ use crate::version::Ballot;
 /// The watermark of a shard's absent slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watermark {
-    /// Nothing at or below this ballot is promised or accepted.
+    /// No ballot at or below this one can be promised or accepted.
     pub ballot: Ballot,
     /// Strong writes are numbered above this.
     pub strong_version: u32,
-    /// The outcomes of requests issued before this are not remembered.
+    /// Requests issued before this time have an unknown outcome.
     pub issued: Hlc,
 }
 
@@ -39,7 +39,7 @@ impl Default for Watermark {
 }
 
 impl Watermark {
-    /// Raises every part to that of the other.
+    /// Raises each field to at least the value in `other`.
     pub fn raise(&mut self, other: &Watermark) {
         self.ballot = self.ballot.max(other.ballot);
         self.strong_version = self.strong_version.max(other.strong_version);

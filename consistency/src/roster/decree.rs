@@ -14,13 +14,13 @@ use crate::version::{Ballot, Origin, Seq};
 /// Logged entries of a log that is about to end, committed or not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tail {
-    /// Of which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// Whose log.
+    /// The origin of the log.
     pub origin: Origin,
     /// Its term.
     pub term: Version,
-    /// The seq of the first entry.
+    /// The sequence number of the first entry.
     pub first: Seq,
     /// The entries, as stored.
     pub entries: Vec<Bytes>,
@@ -29,65 +29,66 @@ pub struct Tail {
 /// One message about a roster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decree {
-    /// Promise me this ballot for the roster after this one, and refuse that replica's entries of every term up to now.
+    /// Asks a replica to promise a ballot for the roster after `known`, and to fence the `closing` replica for all
+    /// terms so far.
     Prepare {
-        /// The ballot; it names the proposal in every answer.
+        /// The ballot, which identifies the proposal in every response.
         ballot: Ballot,
         /// The newest roster that the sender knows to be chosen.
         known: Arc<Roster>,
-        /// Whose logs are to end.
+        /// The replica whose logs will end.
         closing: Option<NodeId>,
     },
-    /// As `Prepare`, for the last roster: refuse the entries of all replicas.
+    /// Like `Prepare`, but for the final roster, so it fences all replicas.
     Last {
         /// The ballot.
         ballot: Ballot,
         /// The newest roster that the sender knows to be chosen.
         known: Arc<Roster>,
     },
-    /// Promised.
+    /// The replica has promised the ballot.
     Promised {
         /// The ballot promised.
         ballot: Ballot,
-        /// What the sender accepted for the same version.
+        /// The ballot and roster that the sender has accepted for the same version, if any.
         accepted: Option<(Ballot, Arc<Roster>)>,
-        /// How far it holds the logs that are to end.
+        /// The sender's positions in the logs that will end.
         held: Ends,
     },
-    /// Accept this roster.
+    /// Asks a replica to accept a roster.
     Accept {
-        /// Under this ballot.
+        /// The ballot of the proposal.
         ballot: Ballot,
         /// The roster.
         roster: Arc<Roster>,
     },
-    /// Accepted.
+    /// The replica has accepted the roster.
     Accepted {
         /// The ballot.
         ballot: Ballot,
     },
-    /// Refused: something higher is promised, or a newer roster is chosen.
+    /// The replica rejected the ballot, because it has promised a higher one or a newer roster is chosen.
     Refused {
-        /// The ballot refused.
+        /// The rejected ballot.
         ballot: Ballot,
-        /// The ballot in the way.
+        /// The higher ballot that the sender has promised.
         promised: Ballot,
         /// The newest roster that the sender knows to be chosen.
         known: Arc<Roster>,
     },
-    /// I hold these logs so far only, and need them to their ends.
+    /// Requests the entries that the sender lacks up to the ends of these logs.
     Lacks {
-        /// How far.
+        /// The sender's positions in the logs.
         held: Ends,
     },
-    /// What lies behind.
+    /// The entries that `Lacks` requested.
     Tails {
-        /// Log by log.
+        /// The entries of each log.
         tails: Vec<Tail>,
     },
-    /// I take no entries of yours of this term.
+    /// The sender rejects the receiver's entries of this term.
     Fenced {
-        /// The shard of those that came.
+        /// The shard of the rejected entries.
         shard: ShardId,
         /// The term.
         term: Version,
@@ -95,7 +96,7 @@ pub enum Decree {
 }
 
 impl Decree {
-    /// Whether it tells what its sender will not take back, whatever happens to it.
+    /// Whether the message is a vote, which binds its sender even after a crash.
     pub fn is_vote(&self) -> bool {
         matches!(self, Decree::Promised { .. } | Decree::Accepted { .. })
     }

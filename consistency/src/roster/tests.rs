@@ -101,11 +101,11 @@ fn a_promise_refuses_lower_ballots_and_the_fenced_node() {
         promised: ballot(2),
     });
     assert_eq!(acceptor.prepare(ballot(1), 1, None, &known), nack.clone());
-    // Only the next version.
+    // Only the next version can be prepared.
     assert_eq!(acceptor.prepare(ballot(3), 2, None, &known), nack);
     let next = Arc::new(known.closing(X, Ends::new()));
     assert!(acceptor.accept(ballot(1), &next, &known).is_err());
-    // A fence outlives the attempt it was given to: the node has to begin a new term.
+    // A fence outlives the attempt that requested it, so the node must start a new term.
     let begun = known.opening(X, ends(1, 1));
     acceptor.learn(&begun);
     assert!(acceptor.takes(X, 1, &begun) && acceptor.refuses(X, 0));

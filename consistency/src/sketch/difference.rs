@@ -7,83 +7,84 @@ use super::item::{Item, SymbolIndexes};
 use super::symbols::{Symbol, Symbols};
 use crate::limits::SKETCH_SYMBOLS_MAX;
 
-/// What two sets differ in, in ascending order.
+/// The items in which two sets differ, in ascending order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Differing {
-    /// Items that only the set has that was taken away: one's own.
+    /// The items that only the local set has, which is the set that was subtracted.
     pub here: Vec<Item>,
-    /// Items that only the other one has.
+    /// The items that only the remote set has.
     pub there: Vec<Item>,
 }
 
-/// Why a difference can not be decoded. Nothing was found out.
+/// The reason why a difference cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Undecodable {
-    /// Symbols are missing, or came twice.
+    /// Symbols are missing or duplicated.
     #[error("expected sketch symbol {next}; request the symbols starting at that index")]
     NotNext {
         /// The index that is expected.
         next: u32,
     },
-    /// A set was written to between two of its symbols.
+    /// A set changed between two batches of its symbols.
     #[error("the set changed between two batches of sketch symbols; restart the comparison")]
     OtherSet,
-    /// There is no end to it.
+    /// Decoding did not finish within the maximum number of symbols.
     #[error(
         "cannot decode the sketch after {SKETCH_SYMBOLS_MAX} symbols because the sets differ too much or some symbols are \
          damaged; compare the rows directly"
     )]
     TooMany,
-    /// No two sets have such symbols.
+    /// No pair of sets can produce these symbols.
     #[error("the sketch symbols are inconsistent, so some are damaged; restart the comparison")]
     Damaged,
 }
 
-/// An item that was found, and taken out of all symbols so far.
+/// An item that was decoded and removed from all symbols received so far.
 #[derive(Clone, Debug)]
 struct DecodedItem {
     item: Item,
-    /// 1 when it is there, 255 when it is here.
+    /// 1 if the item is in the remote set, or 255 if it is in the local set.
     count: u8,
     places: SymbolIndexes,
 }
 
-/// The difference of two sets, while its symbols come in.
+/// Decodes the difference between two sets as its symbols arrive.
 ///
-/// A symbol that consists of one item gives it away; the item is taken out of all others, which leaves single ones among them,
-/// and so on. It holds at most [`SKETCH_SYMBOLS_MAX`] symbols and twice as many items, whatever comes in: 40 MB. As a rule
-/// it takes some 110 bytes for each differing item.
+/// A symbol that contains a single item reveals that item. Removing the item from all other symbols leaves further
+/// single items, and so on. For any input, the decoder holds at most [`SKETCH_SYMBOLS_MAX`] symbols and twice as many
+/// items, or 40 MB. It typically needs about 110 bytes per differing item.
 #[derive(Clone, Debug, Default)]
 pub struct Difference {
-    /// The total of the difference, and of what is not found yet.
+    /// The total of the whole difference. `unfound` is the total of the items that are not decoded yet.
     total: u64,
     unfound: u64,
-    /// Without what was found.
+    /// The received symbols, without the decoded items.
     symbols: Vec<Symbol>,
-    /// Those that may be single and are to be looked at, each once.
+    /// The indexes of the symbols that may contain a single item and must be checked, without duplicates.
     candidates: Vec<u32>,
     is_candidate: Vec<bool>,
     found: Vec<DecodedItem>,
-    /// For each found item the next symbol that it will be in.
+    /// For each decoded item, the index of the next symbol that will contain it.
     coming: BinaryHeap<Reverse<(u32, u32)>>,
 }
 
 impl Difference {
-    /// One of which nothing is known.
+    /// Creates a decoder without symbols.
     pub fn new() -> Difference {
         Difference::default()
     }
 
-    /// How many symbols it took in.
+    /// The number of symbols received.
     pub fn symbols(&self) -> u32 {
         self.symbols.len() as u32
     }
 
-    /// Takes in the next symbols, [`Symbols::minus`] one's own; all there is when they were enough, and then none is to
-    /// follow.
+    /// Processes the next symbols, which are the remote symbols [`Symbols::minus`] the local ones. Returns the whole
+    /// difference once it is decoded. The caller must not pass further symbols after that.
     ///
     /// # Errors
-    /// [`Undecodable`]; after anything but [`Undecodable::NotNext`] only a new one helps.
+    /// [`Undecodable`]. After any error except [`Undecodable::NotNext`], the caller must start again with a new
+    /// decoder.
     pub fn receive(&mut self, symbols: &Symbols) -> Result<Option<Differing>, Undecodable> {
         let next = self.symbols();
         if symbols.range().start != next || symbols.range().is_empty() {
@@ -107,7 +108,7 @@ impl Difference {
         }
     }
 
-    /// Takes in one symbol, and finds what can be found then.
+    /// Adds one symbol, and decodes all items that it reveals.
     fn take(&mut self, mut symbol: Symbol) -> Result<(), Undecodable> {
         let index = self.symbols();
         while let Some(mut coming) = self.coming.peek_mut() {
@@ -132,7 +133,7 @@ impl Difference {
         Ok(())
     }
 
-    /// Marks a symbol to be looked at, if it may be single.
+    /// Queues a symbol for checking if it may contain a single item.
     fn consider(&mut self, at: u32) {
         let known = &mut self.is_candidate[at as usize];
         if !*known && self.symbols[at as usize].may_be_single() {
@@ -141,10 +142,10 @@ impl Difference {
         }
     }
 
-    /// An item is found: takes it out of all symbols.
+    /// Records a decoded item, and removes it from all symbols.
     fn take_out(&mut self, item: Item, count: u8) -> Result<(), Undecodable> {
-        // Every symbol gives one item at most. One that only looked like an item is found twice, the second time on the
-        // other side. Damaged symbols can give and take the same one for ever.
+        // Each symbol yields at most one item. A false item is decoded twice, the second time with the opposite sign.
+        // Damaged symbols could add and remove the same item forever.
         if self.found.len() >= 2 * self.symbols.len() {
             return Err(Undecodable::Damaged);
         }
@@ -169,7 +170,7 @@ impl Difference {
         Ok(())
     }
 
-    /// What was found and not taken back.
+    /// The decoded items, without the false items that canceled out.
     fn differing(&mut self) -> Result<Differing, Undecodable> {
         self.found.sort_unstable_by_key(|found| found.item);
         let mut differing = Differing::default();

@@ -4,25 +4,25 @@ use std::fmt;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 
-/// Bits of an item that name its row, and as many that name its state.
+/// The number of bits in an item that identify its row. The same number of bits identify its state.
 const HALF_BITS: u32 = 48;
-/// Bits of an item that check the others.
+/// The number of checksum bits in an item.
 const CHECK_BITS: u32 = 32;
 
-/// What the hashes of a cluster's rows are keyed with, the same on all its nodes.
+/// The key for hashing a cluster's rows, which is the same on all nodes.
 ///
-/// Who does not know it can not choose rows whose items collide. It never leaves the nodes.
+/// Without the key, a client cannot choose rows whose items collide. The key never leaves the nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Secret(u64, u64);
 
 impl Secret {
-    /// From 16 random bytes.
+    /// Creates a secret from 16 random bytes.
     pub fn new(bytes: [u8; 16]) -> Secret {
         let both = u128::from_le_bytes(bytes);
         Secret(both as u64, (both >> 64) as u64)
     }
 
-    /// What the items of a row share, by its storage key.
+    /// Hashes a row's storage key. All items of the row share the result.
     pub fn row(self, row: &[u8]) -> RowHash {
         RowHash {
             secret: self,
@@ -30,7 +30,7 @@ impl Secret {
         }
     }
 
-    /// SipHash-1-3 (Aumasson, Bernstein 2012) of these bytes behind a first word.
+    /// SipHash-1-3 (Aumasson, Bernstein 2012) of the word `first` followed by `bytes`.
     fn hash(self, first: u64, bytes: &[u8]) -> u64 {
         let mut state = [
             self.0 ^ 0x736f_6d65_7073_6575,
@@ -50,7 +50,7 @@ impl Secret {
         }
         let mut last = [0; 8];
         last[..rest.len()].copy_from_slice(rest);
-        // The length modulo 256, of all that was hashed.
+        // The total length of the hashed input, modulo 256.
         last[7] = (bytes.len() + 8) as u8;
         absorb(u64::from_le_bytes(last));
         state[2] ^= 0xff;
@@ -61,7 +61,8 @@ impl Secret {
     }
 }
 
-/// A row without its state. Whoever writes a row needs two items of it, and hashes its key once.
+/// The hash of a row's key. A write needs the items of the old and the new state, and this type lets it hash the key
+/// once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowHash {
     secret: Secret,
@@ -69,11 +70,11 @@ pub struct RowHash {
 }
 
 impl RowHash {
-    /// The item of the row in a state, by bytes that are equal exactly where states are: a register's stamp
-    /// ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)), or any state's etag.
+    /// The item for one state of the row. The bytes in `state` must identify the state exactly, as do a register's
+    /// stamp ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)) and the etag of any state.
     pub fn item(self, state: &[u8]) -> Item {
-        // The state is hashed under its row: else rows that one entry wrote would differ by the same bits before and
-        // after, and cancel each other out.
+        // The state's hash includes the row's hash. Otherwise, the rows that one entry wrote would all change by the
+        // same bits, and their changes would cancel out.
         let state = self.secret.hash(self.hash, state);
         let upper = |hash: u64| u128::from(hash >> (u64::BITS - HALF_BITS));
         Item::named((upper(self.hash) << HALF_BITS) | upper(state))
@@ -98,14 +99,14 @@ fn sip_round([a, b, c, d]: &mut [u64; 4]) {
     *c = c.rotate_left(32);
 }
 
-/// What stands for one row in one state: 48 bits of hash of each, and 32 that check these.
+/// Represents one row in one state: a 48-bit hash of the row, a 48-bit hash of the state and a 32-bit checksum.
 ///
-/// * Two states of a row look the same by chance in one of 2^48 cases: once in 280 000 times that a thousand million rows are
-///   repaired, and then until the row is written again.
-/// * Two rows may share their 48 bits, among a million once in 500 sets: who looks a row up by them may find another one
-///   besides, and the states tell them apart.
-/// * 32 bits of check are enough to tell one item from the sum of several: who errs is put right by the symbols that follow,
-///   and what is found in the end is proved by the 64 bits of [`Symbols::total`](super::Symbols::total).
+/// * Two states of a row collide with a probability of 2^-48, or once in 280,000 repairs of a billion rows. The
+///   collision lasts until the row is written again.
+/// * Two rows can have the same hash, which happens in one of 500 sets of a million rows. A lookup by hash may then
+///   find an additional row, and the state hashes distinguish the two.
+/// * The checksum distinguishes one item from a sum of several. Later symbols correct a false match, and the 64 bits of
+///   [`Symbols::total`](super::Symbols::total) verify the final result.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Item(u128);
 
@@ -115,7 +116,7 @@ impl Item {
         Item((name << CHECK_BITS) | u128::from(check))
     }
 
-    /// The item of these bits, if they are one and not the sum of several.
+    /// Returns the item if the checksum matches, or `None` if the bits are a sum of several items.
     pub(super) fn from_bits(bits: u128) -> Option<Item> {
         let item = Item::named(bits >> CHECK_BITS);
         (item.0 == bits).then_some(item)
@@ -130,17 +131,17 @@ impl Item {
         (self.0 >> (HALF_BITS + CHECK_BITS)) as u64
     }
 
-    /// The 48 bits that tell this state of its row from others.
+    /// The 48 bits that distinguish this state from other states of the row.
     pub fn state(self) -> u64 {
         (self.0 >> CHECK_BITS) as u64 & ((1 << HALF_BITS) - 1)
     }
 
-    /// What it adds to the total of a set.
+    /// The item's contribution to the total of a set.
     pub(super) fn summand(self) -> u64 {
         mixed(self.folded())
     }
 
-    /// The symbols it is in.
+    /// The indexes of the symbols that contain the item.
     pub(super) fn places(self) -> SymbolIndexes {
         SymbolIndexes {
             at: 0,
@@ -169,28 +170,31 @@ impl Encode for Item {
     }
 }
 
-/// The places of the symbols that an item is in, ascending, without end.
+/// The endless, ascending sequence of the indexes of the symbols that contain an item.
 ///
-/// Every item is in symbol 0, and in symbol `i` with the chance 1 - (i / (i + 1))^2, about 2 / i: as dense as the paper has it
-/// (1 / (1 + i / 2)), for which it shows that few symbols are enough at every length of the stream. So the next place behind `i`
-/// is beyond `k` with the chance ((i + 1) / (k + 1))^2, which is that of two random numbers below 1 both being below
-/// (i + 1) / (k + 1): it is (i + 1) divided by the larger one, rounded down. That takes integers only. All nodes must come to
-/// the same places, and the square roots or powers that the paper draws with are floating point, whose last bit is a matter of
-/// the machine's library.
+/// Every item is in symbol 0, and in symbol `i` with probability 1 - (i / (i + 1))^2, or about 2 / i. This matches the
+/// paper's density of 1 / (1 + i / 2), for which it shows that few symbols suffice at every length of the stream.
+///
+/// The next index after `i` therefore exceeds `k` with probability ((i + 1) / (k + 1))^2. That is the probability that
+/// two random numbers below 1 are both below (i + 1) / (k + 1). So the next index is (i + 1) divided by the larger
+/// number, rounded down.
+///
+/// This method needs only integers, so all nodes compute the same indexes. The paper uses floating-point square roots
+/// or powers, whose last bit depends on the machine's math library.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SymbolIndexes {
-    /// The present one.
+    /// The current index.
     pub(super) at: u32,
-    /// Of the random numbers, which are those of SplitMix64 (Steele, Lea, Flood 2014).
+    /// The state of the random number generator, SplitMix64 (Steele, Lea, Flood 2014).
     state: u64,
 }
 
 impl SymbolIndexes {
-    /// Goes on to the next one. Only from places that a stream can have, so far below 2^31.
+    /// Advances to the next index. The current index must be valid in a stream, and therefore far below 2^31.
     pub(super) fn advance(&mut self) {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let drawn = mixed(self.state);
-        // In parts of 2^32, from 1 on.
+        // The larger random number, in units of 2^-32 and at least 1.
         let larger = (drawn >> 32).max(drawn & u64::from(u32::MAX)) + 1;
         let next = ((u64::from(self.at) + 1) << 32) / larger;
         self.at = u32::try_from(next).unwrap_or(u32::MAX);

@@ -6,36 +6,37 @@ use super::item::Item;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::limits::{SKETCH_KEPT_SYMBOLS, SKETCH_MESSAGE_SYMBOLS_MAX, SKETCH_SYMBOLS_MAX};
 
-/// An encoded symbol, bytes: the sum and the count.
+/// The size of an encoded symbol in bytes: the sum and the count.
 const SYMBOL_BYTES: usize = 17;
-/// By how much a pass over all items makes the stream longer.
+/// The factor by which each pass over all items extends the stream.
 const PASS_TIMES: u32 = 4;
 
 /// The sum of some items of a set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Symbol {
-    /// All bits of all items, added without carry: what is added twice is gone.
+    /// The XOR of all items, so an item that is added twice cancels out.
     sum: u128,
-    /// How many there are, modulo 256; of a difference, how many more there are there than here.
+    /// The number of items, modulo 256. In a difference, the number of remote items minus the number of local items.
     ///
-    /// It tells one item from several, and whose it is. For that 8 bits do as well as all, and cost one byte on the wire,
-    /// where the deviation from the count that is to be expected would take two in the first symbols of a large set.
+    /// The count shows whether the symbol may hold a single item, and from which side. Eight bits are enough for that,
+    /// and take one byte on the wire. The deviation from the expected count would take two bytes in the first symbols
+    /// of a large set.
     count: u8,
 }
 
 impl Symbol {
-    /// Adds an item so many times, modulo 256: once, or once less.
+    /// Adds an item `times` times, modulo 256: 1 adds it, and 255 removes it.
     pub(super) fn add(&mut self, item: Item, times: u8) {
         self.sum ^= item.bits();
         self.count = self.count.wrapping_add(times);
     }
 
-    /// Whether it looks like a single item of either side, at a glance.
+    /// Whether the count is that of a single item from either side. This check is cheaper than the checksum.
     pub(super) fn may_be_single(self) -> bool {
         matches!(self.count, 1 | u8::MAX)
     }
 
-    /// The item that it consists of, and its count.
+    /// Returns the item and its count if the symbol contains exactly one item.
     pub(super) fn single(self) -> Option<(Item, u8)> {
         let item = self.may_be_single().then(|| Item::from_bits(self.sum));
         Some((item??, self.count))
@@ -44,7 +45,7 @@ impl Symbol {
 
 /// Some consecutive symbols of a set of items, and its total.
 ///
-/// An item is in a set once: what is added twice cancels itself out.
+/// Each item must be added only once, because an item that is added twice cancels out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Symbols {
     /// The index of the first one.
@@ -54,7 +55,7 @@ pub struct Symbols {
 }
 
 impl Symbols {
-    /// Those of the empty set at these indices, up to [`SKETCH_SYMBOLS_MAX`].
+    /// Creates the symbols of the empty set at these indexes, up to [`SKETCH_SYMBOLS_MAX`].
     pub fn new(range: Range<u32>) -> Symbols {
         let end = range.end.min(SKETCH_SYMBOLS_MAX);
         Symbols {
@@ -64,24 +65,25 @@ impl Symbols {
         }
     }
 
-    /// The first ones of the empty set, as many as a replica keeps up to date.
+    /// Creates the symbols of the empty set that a replica updates with every write.
     pub fn kept() -> Symbols {
         Symbols::new(0..SKETCH_KEPT_SYMBOLS)
     }
 
-    /// Room for those that follow, three times as many as there are up to here: the items of the same set have to be added
-    /// once more. Empty at [`SKETCH_SYMBOLS_MAX`].
+    /// Creates the empty symbols that follow these, three times as many as the stream has so far. The caller must add
+    /// the items of the same set again. The result has no symbols once the stream has reached [`SKETCH_SYMBOLS_MAX`].
     pub fn following(&self) -> Symbols {
         let end = self.range().end;
         Symbols::new(end..end.saturating_mul(PASS_TIMES))
     }
 
-    /// Their indices.
+    /// The indexes of the symbols.
     pub fn range(&self) -> Range<u32> {
         self.first..self.first + self.symbols.len() as u32
     }
 
-    /// The sum of a hash of every item, modulo 2^64, the same whichever symbols these are: sets with the same total are equal.
+    /// The sum of a hash of every item, modulo 2^64. It is the same for every range of symbols, and sets with the same
+    /// total are equal.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -90,13 +92,13 @@ impl Symbols {
         &self.symbols
     }
 
-    /// An item comes into the set: a row is written, in its new state.
+    /// Adds an item to the set, such as the new state of a written row.
     pub fn add(&mut self, item: Item) {
         self.total = self.total.wrapping_add(item.summand());
         self.count(item, 1);
     }
 
-    /// An item leaves the set: a row is written, in the state that it had.
+    /// Removes an item from the set, such as the old state of a written row.
     pub fn remove(&mut self, item: Item) {
         self.total = self.total.wrapping_sub(item.summand());
         self.count(item, u8::MAX);
@@ -114,12 +116,13 @@ impl Symbols {
         }
     }
 
-    /// The items of another set without any of these come in, all at once. What is left are the symbols that both have.
+    /// Adds all items of a disjoint set. Only the symbols in both ranges remain.
     pub fn merge(&mut self, other: &Symbols) {
         *self = self.with(other, u64::wrapping_add, u8::wrapping_add);
     }
 
-    /// Those of the difference to another set, for [`Difference`](super::Difference): of the symbols that both have.
+    /// Subtracts another set, for decoding by [`Difference`](super::Difference). The result has only the symbols in
+    /// both ranges.
     #[must_use]
     pub fn minus(&self, other: &Symbols) -> Symbols {
         self.with(other, u64::wrapping_sub, u8::wrapping_sub)
@@ -141,12 +144,13 @@ impl Symbols {
         both
     }
 
-    /// How many items each of them counts, modulo 256: of a difference, how many more there than here.
+    /// The number of items in each symbol, modulo 256. In a difference, the number of remote items minus the number of
+    /// local items.
     pub fn counts(&self) -> impl Iterator<Item = u8> {
         self.symbols.iter().map(|symbol| symbol.count)
     }
 
-    /// Those of them in a range.
+    /// The symbols in a range.
     #[must_use]
     pub fn part(&self, range: Range<u32>) -> Symbols {
         let own = self.range();
@@ -160,17 +164,18 @@ impl Symbols {
         }
     }
 
-    /// In pieces that each fit into a message.
+    /// Splits the symbols into pieces that each fit in a message.
     pub fn pieces(&self) -> impl Iterator<Item = Symbols> {
         let starts = self.range().step_by(SKETCH_MESSAGE_SYMBOLS_MAX as usize);
         starts.map(|start| self.part(start..start + SKETCH_MESSAGE_SYMBOLS_MAX))
     }
 }
 
-/// About how many items two sets differ in, by what the first symbols of their difference count; `more` is how many more items
-/// there are there than here. With 24 symbols it is off by a third, with 200 by a tenth.
+/// Estimates the number of differing items from the counts of the first symbols of a difference. `more` is the size of
+/// the remote set minus the size of the local set. The error is about a third with 24 symbols, and a tenth with 200.
 pub fn guess(counts: &[u8], more: i64) -> u32 {
-    // What an item adds is 1 or -1, or nothing where it is not in the symbol. So counts are spread as items are many.
+    // An item adds 1 or -1 to the count of each symbol that contains it, so the variance of the counts grows with the
+    // number of items.
     let spread = |(place, count): (usize, &u8)| {
         let next = place as f64 + 1.0;
         let share = (2.0 * next - 1.0) / (next * next);
@@ -179,7 +184,7 @@ pub fn guess(counts: &[u8], more: i64) -> u32 {
         let off = f64::from(off) + expected.round() - expected;
         off * off / (share * (1.0 - share))
     };
-    // Every item is in the first one.
+    // Skip the first symbol, which contains every item.
     let behind = counts.iter().enumerate().skip(1);
     let guess = behind.map(spread).sum::<f64>() / (counts.len().max(2) - 1) as f64;
     (guess as u32).max(u32::try_from(more.unsigned_abs()).unwrap_or(u32::MAX))
@@ -197,7 +202,7 @@ impl Encode for Symbols {
         out.bytes(&packed);
     }
 
-    /// Refuses none at all, more than fit into a message, and any beyond [`SKETCH_SYMBOLS_MAX`].
+    /// Rejects an empty list, more symbols than fit in a message, and indexes beyond [`SKETCH_SYMBOLS_MAX`].
     fn decode(input: &mut Decoder) -> Decoded<Symbols> {
         let malformed = DecodeError::Malformed { what: "symbols" };
         let first: u32 = input.small("first symbol")?;

@@ -11,8 +11,9 @@ use crate::version::{Stamp, Tag};
 
 use super::State;
 
-/// For each node, the clock of its newest eventual write that a write was made over, directly or not. Without the node that
-/// made the write, if it is an eventual one. Strong writes need no place: their number in the stamp tells who has seen them.
+/// For each node, the timestamp of its newest eventual write that this write replaced, directly or indirectly. An
+/// eventual write omits its own node. Strong writes are not listed, because the strong version in a stamp shows which
+/// of them a write has seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CausalHistory(ClockMap<NodeId>);
 
@@ -25,7 +26,7 @@ fn writer(stamp: &Stamp) -> Option<NodeId> {
 }
 
 impl CausalHistory {
-    /// Of a write with stamp `by` over one with stamp `before`, which was made over `older`.
+    /// The history of the write `by`, which replaces the write `before` with the history `older`.
     fn over(older: &CausalHistory, before: &Stamp, by: &Stamp) -> CausalHistory {
         let replaced = writer(before).map(|node| (node, before.hlc));
         let mut history = ClockMap::new();
@@ -39,7 +40,7 @@ impl CausalHistory {
 }
 
 impl State {
-    /// The same register write, made over what was there.
+    /// Records in this register write that it replaces `before`.
     #[must_use]
     pub fn over(mut self, before: Option<&State>) -> State {
         if let (State::Register(write), Some(State::Register(before))) = (&mut self, before) {
@@ -49,7 +50,7 @@ impl State {
         self
     }
 
-    /// Whether a register's write was made over the one of this stamp, directly or not.
+    /// Whether this register write replaced the write with the stamp `other`, directly or indirectly.
     pub fn follows(&self, other: &Stamp) -> bool {
         let State::Register(write) = self else {
             return false;
@@ -61,8 +62,7 @@ impl State {
         }
     }
 
-    /// Whether between an eventual write of a register and an earlier one of the same node there were only writes of that
-    /// node, each made over the one before.
+    /// Whether this eventual write follows `earlier` through an unbroken sequence of writes by the same node.
     pub fn continues(&self, earlier: &State) -> bool {
         let (State::Register(write), State::Register(before)) = (self, earlier) else {
             return false;
@@ -76,7 +76,7 @@ impl State {
     }
 }
 
-/// Stands in a register's state, in order of the nodes.
+/// Encoded within a register's state, in node order.
 impl Encode for CausalHistory {
     fn encode(&self, out: &mut Encoder) {
         out.list(self.0.iter().map(|(node, hlc)| (u64::from(node.0), hlc)));
@@ -130,7 +130,7 @@ mod tests {
         let third = write(c, Some(&second));
         assert!(second.follows(&a) && third.follows(&a) && third.follows(&b));
         assert!(!first.follows(&b) && !first.follows(&c) && !second.follows(&c));
-        // Later by the clock, and made without a look at any of them.
+        // This write has a later timestamp, but has seen none of the others.
         let alone = write(stamp(3, 0, 40), None);
         assert!(!alone.follows(&a) && !alone.follows(&b) && !alone.follows(&c));
     }
@@ -152,7 +152,7 @@ mod tests {
     fn strong_writes_are_followed_by_whoever_counts_them() {
         let eventual = stamp(1, 0, 10);
         let strong = stamp(1, 1, 0);
-        // Its proposer made both, and the strong one need not have seen the other.
+        // The same node made both writes, but the strong write may not have seen the eventual write.
         assert!(!write(strong, None).follows(&eventual));
         let over = write(strong, Some(&write(eventual, None)));
         assert!(over.follows(&eventual));

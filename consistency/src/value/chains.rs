@@ -17,10 +17,10 @@ use crate::version::{Ballot, Origin};
 
 use super::{Actor, Element, State, raise};
 
-/// No node has a number as high as this: a topology names far fewer.
+/// An upper bound for real node numbers. A topology has far fewer nodes.
 const NODES_END: u16 = 1 << 15;
 
-/// The origin that stands for the chains of a cluster.
+/// The synthetic origin that represents the chains of a cluster.
 fn chains_of(cluster: ClusterId) -> Origin {
     Origin {
         node: NodeId(NODES_END | (cluster.0 >> 32) as u16),
@@ -37,11 +37,11 @@ impl State {
         }
         let (theirs, ours) = (chains_of(from), chains_of(to));
         match self {
-            // A stamp counts strong writes to be compared with other stamps, not to name anything.
+            // A stamp's strong version only orders writes, and does not identify anything.
             State::Register(_) => self,
-            // Which items were counted depends on no cluster.
+            // A distinct count does not depend on the cluster.
             State::Distinct(_) => self,
-            // Nothing is ever done to it strongly.
+            // Quotas have no strong writes.
             State::Quota(_) => self,
             State::Counter(counter) => {
                 State::Counter(counter.with_actors(|actor| moved(actor, theirs, ours)))
@@ -54,7 +54,7 @@ impl State {
     }
 }
 
-/// The name of who counted or wrote.
+/// Converts an actor for the target cluster.
 fn moved(actor: Actor, theirs: Origin, ours: Origin) -> Actor {
     match actor {
         Actor::Strong => Actor::Origin(theirs),
@@ -72,7 +72,7 @@ impl Element {
             removed_strong,
             expiries,
         } = self;
-        // They went away as strong versions.
+        // The dots of the target cluster's synthetic origin become strong versions again.
         let come_home = |clock: &mut VClock<Origin>| clock.dots.remove(&ours).unwrap_or(0) as u32;
         let (added, removed_here) = (come_home(&mut adds), come_home(&mut removed));
         raise(
@@ -83,7 +83,7 @@ impl Element {
         raise(&mut removed, theirs, u64::from(removed_strong));
         Element {
             adds,
-            // Below the add itself, which is still at home unless it was removed.
+            // The zero ballot sorts below the original add, which this cluster still has unless it was removed.
             strong_add: (added > 0).then_some((added, Ballot::ZERO, 0)),
             removed,
             removed_strong: removed_here,
@@ -114,7 +114,7 @@ mod tests {
         }
     }
 
-    /// Five counted strongly, two by an origin.
+    /// A counter with `strong` from strong increments and 2 from an origin.
     fn counter(strong: u64) -> State {
         let mut counter = Counter::of(Actor::Strong, (strong, 0));
         counter.merge(&Counter::of(Actor::Origin(origin(1)), (2, 0)));
@@ -136,7 +136,7 @@ mod tests {
         // A later state of the same chain takes the place of the earlier one.
         let later = merged(once.clone(), &counter(6).moved(HOME, AWAY));
         assert_eq!(later.total(), Ok(6 + 2 + 2));
-        // Back at home nothing counts twice, and what was counted away comes along.
+        // Back in the first cluster, nothing counts twice, and the other cluster's increments are included.
         let home = merged(counter(6), &once.moved(AWAY, HOME));
         assert_eq!(home.total(), Ok(6 + 2 + 2));
     }
@@ -159,7 +159,7 @@ mod tests {
         let moved = State::Element(removed).moved(HOME, AWAY);
         let first_add = State::Element(Element::strongly_added((1, ballot(9), 0)));
         assert!(merged(moved.clone(), &first_add).present());
-        // It still removes the add that it saw, also one that was moved before it.
+        // The removal still cancels the add that it observed, even if that add was converted earlier.
         let add = State::Element(Element::strongly_added((8, ballot(1), 0)));
         assert!(!merged(add.clone().moved(HOME, AWAY), &moved).present());
         assert!(!merged(add, &moved.moved(AWAY, HOME)).present());

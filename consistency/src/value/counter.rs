@@ -74,7 +74,7 @@ impl Counter {
         (self.totals.up.get(&actor), self.totals.down.get(&actor))
     }
 
-    /// A counter that knows one actor's absolute totals only: what an entry carries.
+    /// Creates a counter with the absolute totals of one actor, as a log entry carries it.
     pub fn of(actor: Actor, (up, down): (u64, u64)) -> Counter {
         let mut counter = Counter::default();
         raise(&mut counter.totals.up, actor, up);
@@ -161,7 +161,7 @@ impl Counter {
         i64::try_from(self.totals.sum() - deleted + self.expiring.sum()).map_err(|_| Overflow)
     }
 
-    /// Adds the other's totals onto these: what an additive entry would do. Only mutants call it.
+    /// Adds the totals of `other` instead of merging them. Only mutants call it.
     pub fn add_totals(&mut self, other: &Counter) {
         let (Totals { up, down }, other) = (&mut self.totals, &other.totals);
         for (mine, theirs) in [(up, &other.up), (down, &other.down)] {

@@ -11,19 +11,20 @@ use std::collections::BTreeMap;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 
-/// Bits of a hash that name a place.
+/// The number of hash bits that select a place.
 const PLACE_BITS: u32 = 12;
 
-/// Places. More would make the error smaller by the root only, and every strong add carries the whole state.
+/// The number of places. The error shrinks only with its square root, and every strong add carries the whole state.
 const PLACES: u16 = 1 << PLACE_BITS;
 
 /// The highest rank: all other bits of the hash are zero.
 const RANK_MAX: u8 = (u64::BITS - PLACE_BITS + 1) as u8;
 
-/// From so many places on their ranks are written one after the other: that is shorter then than to name each.
+/// The number of used places from which the dense encoding, which lists all ranks in order, is shorter than the sparse
+/// encoding.
 const DENSE_FROM: usize = PLACES as usize / 2;
 
-/// What was counted.
+/// The state of a distinct count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Distinct {
     /// The highest rank of each place that has one.
@@ -31,7 +32,7 @@ pub struct Distinct {
 }
 
 impl Distinct {
-    /// One item.
+    /// Creates the state for a single item.
     pub fn of(item: &[u8]) -> Distinct {
         let hash = xxhash_rust::xxh3::xxh3_64(item);
         let place = (hash >> (u64::BITS - PLACE_BITS)) as u16;
@@ -42,7 +43,7 @@ impl Distinct {
         }
     }
 
-    /// Whether it differs from what was there.
+    /// Returns whether the merge changed the state.
     pub(super) fn merge(&mut self, other: &Distinct) -> bool {
         let mut changed = false;
         for (place, rank) in &other.ranks {
@@ -53,7 +54,7 @@ impl Distinct {
         changed
     }
 
-    /// About so many different items.
+    /// The estimated number of distinct items.
     pub fn estimate(&self) -> u64 {
         let places = f64::from(PLACES);
         let mut with_rank = [0.0; RANK_MAX as usize + 1];
@@ -71,7 +72,7 @@ impl Distinct {
     }
 }
 
-/// What the places without a rank add; nothing was counted where that is infinite.
+/// The estimator's term for the places without a rank. It is infinite if nothing was counted.
 fn sigma(mut x: f64) -> f64 {
     if x >= 1.0 {
         return f64::INFINITY;
@@ -88,7 +89,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// What the places with the highest rank take off.
+/// The estimator's term for the places with the highest rank.
 fn tau(mut x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return 0.0;
@@ -143,7 +144,7 @@ impl Encode for Distinct {
                 ranks.insert(place, rank);
             }
         }
-        // One state has one encoding.
+        // Require the canonical form, so that each state has one encoding.
         match dense == (ranks.len() >= DENSE_FROM) {
             true => Ok(Distinct { ranks }),
             false => Err(malformed),

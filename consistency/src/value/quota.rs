@@ -24,7 +24,7 @@ pub struct Quota {
     given: VClock<Gift>,
 }
 
-/// Whose share goes to whom.
+/// The sender and the recipient of a transfer of shares.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 struct Gift {
     by: Origin,
@@ -32,11 +32,11 @@ struct Gift {
 }
 
 impl Quota {
-    /// What an origin merges in to add an amount, or with a negative one to take it. Whether its node may take so much is the
-    /// caller's to know.
+    /// The change with which an origin adds `amount`, or subtracts it if it is negative. The caller must check that the
+    /// node's share is large enough.
     ///
     /// # Errors
-    /// [`Overflow`] when a total would.
+    /// [`Overflow`] if a total would overflow.
     pub fn plus(&self, origin: Origin, amount: i64) -> Result<Quota, Overflow> {
         let mut change = Quota::default();
         let (before, after) = match amount >= 0 {
@@ -49,10 +49,10 @@ impl Quota {
         Ok(change)
     }
 
-    /// What an origin merges in to give so much of its node's share to another node.
+    /// The change with which an origin transfers `amount` of its node's share to another node.
     ///
     /// # Errors
-    /// [`Overflow`] when the total of such gifts would.
+    /// [`Overflow`] if the total of these transfers would overflow.
     pub fn giving(&self, by: Origin, to: NodeId, amount: u64) -> Result<Quota, Overflow> {
         let gift = Gift { by, to };
         let total = self.given.get(&gift).checked_add(amount).ok_or(Overflow)?;
@@ -61,10 +61,11 @@ impl Quota {
         Ok(change)
     }
 
-    /// What a node merges in to make the shares of others its own, in their names: those for which it stands in, and which write no more.
+    /// The change with which `heir` transfers the shares of other nodes to itself, on their behalf. `stands_in` selects
+    /// those nodes, which must have stopped writing.
     ///
     /// # Errors
-    /// [`Overflow`] when the total of such gifts would.
+    /// [`Overflow`] if the total of these transfers would overflow.
     pub fn inherited(
         &self,
         heir: Origin,
@@ -87,7 +88,7 @@ impl Quota {
         Ok(change)
     }
 
-    /// What is left. Where something was taken is known before what was added for it, that is nothing.
+    /// The remaining amount. It is 0 instead of negative if a decrement arrived before the increment that covers it.
     ///
     /// # Errors
     /// [`Overflow`] when it is outside 64 bits.
@@ -96,7 +97,8 @@ impl Quota {
         i64::try_from(left.max(0)).map_err(|_| Overflow)
     }
 
-    /// How much a node may take that knows all entries of its own. `is_own` says which nodes' shares are its.
+    /// The share of a node that has applied all of its own entries. `is_own` selects the nodes whose shares belong to
+    /// it.
     pub fn share(&self, is_own: impl Fn(NodeId) -> bool) -> u64 {
         let own = |origin: &Origin| is_own(origin.node);
         let added = sum(&self.added, own) + sum(&self.given, |gift| is_own(gift.to));
@@ -104,14 +106,14 @@ impl Quota {
         whole(added - gone)
     }
 
-    /// How much a node may take that knows no more for sure of its own than what one origin did.
+    /// The share that a node can safely spend if it is certain only of the entries of one origin.
     pub fn share_of(&self, origin: Origin) -> u64 {
         let own = |other: &Origin| *other == origin;
         let gone = sum(&self.taken, own) + sum(&self.given, |gift| own(&gift.by));
         whole(sum(&self.added, own) - gone)
     }
 
-    /// Whether it differs from what was there.
+    /// Returns whether the merge changed the state.
     pub(crate) fn merge(&mut self, other: &Quota) -> bool {
         let added = join(&mut self.added, &other.added);
         let taken = join(&mut self.taken, &other.taken);
@@ -124,7 +126,7 @@ fn sum<A: Ord>(totals: &VClock<A>, which: impl Fn(&A) -> bool) -> i128 {
     totals.map(|(_, total)| i128::from(*total)).sum()
 }
 
-/// A share in whole numbers; none where less than nothing is known.
+/// Clamps a share to the range of `u64`. It can be negative while entries are missing.
 fn whole(share: i128) -> u64 {
     u64::try_from(share.max(0)).unwrap_or(u64::MAX)
 }
@@ -186,7 +188,7 @@ mod tests {
         quota = after(&quota, quota.plus(other, -3));
         assert_eq!((quota.share(is(1)), quota.share(is(2))), (6, 1));
         assert_eq!(quota.left(), Ok(7));
-        // An origin that is new knows only what it added itself.
+        // A new origin can rely only on the amount that it added itself.
         let fresh = origin(1, 8);
         quota = after(&quota, quota.plus(fresh, 5));
         assert_eq!((quota.share_of(fresh), quota.share(is(1))), (5, 11));

@@ -21,10 +21,11 @@ use crate::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 
 use super::{Actor, State, get_clock, put_clock, raise};
 
-/// The name of a value: its writer, and the number of the write.
+/// The ID of a value: its writer, and the number of the write.
 pub(super) type SiblingId = (Actor, u64);
 
-/// What a reader has seen of a row: each writer's highest number. An opaque context for clients: part of the etag of a read.
+/// The siblings that a reader has seen, as the highest number of each writer. Clients receive it as an opaque part of a
+/// read's etag.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Seen(VClock<Actor>);
 
@@ -36,29 +37,31 @@ pub struct Siblings {
     replaced: VClock<Actor>,
 }
 
-/// Why a write to a `multi` row was not taken. Nothing was applied.
+/// The reason why a write to a `multi` row was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unwritable {
-    /// The row would hold too much that nobody has replaced.
+    /// The row would exceed the limit on the number or size of its siblings.
     #[error(
         "the key has too many concurrent values (the limit is {SIBLINGS_MAX} values and {SIBLINGS_BYTES_MAX} bytes in \
          total); read the key, then write the merged value with the context from that read"
     )]
     TooMany,
-    /// A context names writes that are still to come: the value would vanish at once.
+    /// The context includes writes that have not happened yet, so the new value would immediately count as replaced.
     #[error("the key was written with a context that did not come from a read of this key")]
     FalseContext,
 }
 
-/// Bytes of a version at the head of an etag; what a read has seen stands behind it.
+/// The size of the version at the start of an etag, in bytes. In the etag of a read, the context follows it.
 const VERSION_BYTES: usize = 16;
 
-/// No row comes near so many strong writes, and there is room for as many again.
+/// The highest strong number that a context may contain. No row comes close to it, and it leaves as many numbers
+/// unused.
 const STRONG_NUMBER_MAX: u64 = 1 << 31;
 
 impl Seen {
-    /// What the reader had seen who was told this etag. `None` when no read gave it: writes and failed conditions tell a version
-    /// without showing what is there. A row that was never written has an empty one.
+    /// Extracts the context from the etag of a read. An empty etag, from a row that was never written, has an empty
+    /// context. Returns `None` for the etags of writes and failed conditions, which do not show the siblings to the
+    /// client.
     pub fn of_etag(etag: &Bytes) -> Option<Seen> {
         if etag.is_empty() {
             return Some(Seen::default());
@@ -70,7 +73,7 @@ impl Seen {
 }
 
 impl Siblings {
-    /// What a write merges in: `None` deletes.
+    /// The change that replaces the siblings in `seen` with a value, or deletes them if the value is `None`.
     pub fn written(name: SiblingId, value: Option<Bytes>, seen: &Seen) -> Siblings {
         let mut change = Siblings {
             values: BTreeMap::new(),
@@ -82,10 +85,11 @@ impl Siblings {
         change
     }
 
-    /// The change that a write makes to a row, if it may be made.
+    /// The change that a write makes to a row, after checking the context and the limits.
     ///
     /// # Errors
-    /// [`Unwritable`]; a write that leaves less than there was is always taken, so that who reads can mend the row.
+    /// [`Unwritable`]. The limits never reject a write that shrinks the row, so a client can always resolve the
+    /// siblings.
     pub fn change(
         before: Option<&State>,
         name: SiblingId,
@@ -111,7 +115,7 @@ impl Siblings {
         Ok(State::Siblings(change))
     }
 
-    /// What who reads the row now has seen.
+    /// The context of a read of the current state.
     pub fn seen(&self) -> Seen {
         let mut seen = self.replaced.clone();
         for (actor, number) in self.values.keys() {
@@ -122,36 +126,36 @@ impl Siblings {
         Seen(seen)
     }
 
-    /// The values, each once: who repeats a write after an error may have made it twice.
+    /// The values without duplicates. A client that retries after an error may have written the same value twice.
     pub fn values(&self) -> Vec<Bytes> {
         let mut shown = BTreeSet::new();
         let values = self.values.values();
         values.filter(|it| shown.insert(*it)).cloned().collect()
     }
 
-    /// Whether nothing is there.
+    /// Whether the row has no values.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 
-    /// The value, where there is just one.
+    /// The value, if there is exactly one distinct value.
     pub(super) fn only(&self) -> Option<&Bytes> {
         let mut values = self.values.values();
         let first = values.next()?;
         values.all(|other| other == first).then_some(first)
     }
 
-    /// Bytes of all values.
+    /// The total size of the values, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.values.values().map(Bytes::len).sum()
     }
 
-    /// The highest number of a strong write, there or replaced.
+    /// The highest number of a current or replaced strong write.
     pub(super) fn strong_version(&self) -> u32 {
         u32::try_from(self.seen().0.get(&Actor::Strong)).unwrap_or(u32::MAX)
     }
 
-    /// The version. Names stand for their values, so those need not be hashed.
+    /// The version. It hashes only the IDs, because an ID determines its value.
     pub(super) fn version(&self) -> Bytes {
         let mut out = Encoder::record();
         put_clock(&mut out, &self.replaced);
@@ -160,24 +164,24 @@ impl Siblings {
         Bytes::copy_from_slice(&version.to_be_bytes())
     }
 
-    /// The etag that a read tells: the version, and what the reader has seen.
+    /// The etag that a read returns: the version followed by the context.
     pub(super) fn etag_of_read(&self) -> Bytes {
         [self.version(), self.seen().to_record()].concat().into()
     }
 
-    /// Whether an etag, of a read or not, names this version.
+    /// Whether an etag, with or without a context, identifies this version.
     pub(super) fn has_etag(&self, etag: &Bytes) -> bool {
         etag.get(..VERSION_BYTES) == Some(&self.version()[..])
     }
 
-    /// The same value under another name: its entry went to another log before anybody had applied it.
+    /// Changes the ID of a value whose entry moved to another log before any replica applied it.
     pub(crate) fn rename(&mut self, from: SiblingId, to: SiblingId) {
         if let Some(value) = self.values.remove(&from) {
             self.values.insert(to, value);
         }
     }
 
-    /// The same with other actors.
+    /// The same siblings with their actors renamed.
     pub(super) fn with_actors(self, renamed: impl Fn(Actor) -> Actor) -> Siblings {
         let mut replaced = VClock::default();
         for (actor, number) in self.replaced.dots {
@@ -206,7 +210,8 @@ impl Siblings {
         }
         let mut added = false;
         for (name, value) in &other.values {
-            // Only a node on an old copy of its disk gives a name to two values. Replicas agree on one of them all the same.
+            // Only a node that runs on an old disk image can give two values the same ID. Replicas still converge on
+            // the greater value.
             let is_news = self.values.get(name).is_none_or(|mine| mine < value);
             if self.replaced.get(&name.0) < name.1 && is_news {
                 self.values.insert(*name, value.clone());

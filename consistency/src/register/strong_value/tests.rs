@@ -1,4 +1,4 @@
-//! What one value remembers: request ids, groups, versions, totals.
+//! Tests of the request IDs, batches, versions and totals that a strong value records.
 
 use super::*;
 use crate::key::NodeId;
@@ -79,7 +79,7 @@ fn a_repeated_request_id_gets_the_recorded_outcome() {
     increment(&mut value, 2, None);
     assert_eq!(increment(&mut value, 3, id(7, 1, 0)), first);
     assert_eq!(total(&value), 2);
-    // The session has moved on: what became of its older request is not remembered.
+    // After a session's later request, the outcome of its older request is unknown.
     increment(&mut value, 4, id(7, 3, 0));
     assert_eq!(increment(&mut value, 5, id(7, 2, 0)), Outcome::Unknown);
     assert_eq!(total(&value), 3);
@@ -91,11 +91,11 @@ fn a_request_id_below_the_watermark_is_unknown_and_not_applied() {
     for session in 1..=3 {
         increment(&mut value, session, id(session, 1, 10 * session));
     }
-    // Two sessions are remembered: the third took the place of the first, issued at 10.
+    // Only two sessions are recorded, so the third evicted the first, which was issued at 10.
     assert_eq!(increment(&mut value, 4, id(1, 1, 10)), Outcome::Unknown);
     assert_eq!(increment(&mut value, 5, id(9, 1, 10)), Outcome::Unknown);
     assert_eq!(total(&value), 3);
-    // Issued later than whatever was forgotten: surely new.
+    // A request issued after all evicted requests is certainly new.
     let new = increment(&mut value, 6, id(9, 1, 11));
     assert!(matches!(new, Outcome::Done { total: 4, .. }));
     let recalled = StrongValue::from_record(&value.to_record()).unwrap();
@@ -120,7 +120,7 @@ fn a_condition_finds_nothing_from_the_values_end_on() {
     let met = |expect: Expect, ms: u64| {
         let update = Some(Bytes::from_static(b"new"));
         let swap = operation(Action::CompareAndSet(expect, update), None);
-        // Each on the value as it was.
+        // Apply each operation to a copy of the original value.
         apply(&mut value.clone(), &[swap], at(ms)).pop().unwrap()
     };
     let mine = || Expect::Value(Bytes::from_static(b"mine"));
@@ -167,7 +167,7 @@ fn a_group_that_comes_after_its_proposers_next_one_is_not_applied() {
     let late = batch(&[put("late"), put("later")], at(5).ballot);
     apply(&mut value, &[put("next")], at(6));
     let before = value.clone();
-    // Another node brings it along, under a higher ballot.
+    // Another node proposes the delayed batch under a higher ballot.
     let outcomes = value.apply_group(&late, 0, place(7, ValueType::Register));
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Unknown]);
     assert_eq!(value, before);
@@ -186,7 +186,7 @@ fn groups_under_way_together_take_effect_once_in_any_order() {
         value.apply_group(&group(number, 1), 0, place);
     }
     assert_eq!(total(&value), 3);
-    // The next one says that two of them are through: what became of those is forgotten, and they stay away.
+    // The next batch declares two batches finished. Their outcomes are discarded, and they are not applied again.
     value.apply_group(&group(4, 3), 0, place);
     let late = value.apply_group(&group(2, 1), 0, place);
     assert_eq!((late, total(&value)), (vec![Outcome::Unknown], 4));
@@ -397,7 +397,7 @@ fn an_increment_that_would_overflow_is_not_applied() {
     assert_eq!(total(&value), i64::MAX - 1);
 }
 
-/// The bytes of a value that remembers as many sessions as it may, each with one operation of its own.
+/// The encoded size of a value that records the maximum number of sessions, each with one operation.
 fn encoded_with_all_sessions(value_type: ValueType, action: &Action) -> usize {
     let moment = 1_700_000_000_000 << 16;
     let mut value = StrongValue::default();
@@ -415,7 +415,7 @@ fn encoded_with_all_sessions(value_type: ValueType, action: &Action) -> usize {
     value.to_record().len()
 }
 
-/// What the sessions' latest requests add to every vote that carries the value: see
+/// Measures the bytes that request IDs add to every vote that carries the value. See
 /// `docs/internals/decisions/0009-request-ids-travel-with-the-value.md`.
 #[test]
 fn remembering_all_sessions_costs_a_known_number_of_bytes() {
