@@ -240,21 +240,21 @@ struct ChangeReader<'a> {
     from: Cursor,
     changes: Vec<RowChange>,
     /// The register versions, and the rows of other types, that this read has reported.
-    told: BTreeSet<(Row, Option<Stamp>)>,
+    reported: BTreeSet<(Row, Option<Stamp>)>,
     /// At level strong, the newest version of each row that this read has reported, and the timestamp of its entry.
     newest: BTreeMap<Row, (Stamp, Hlc)>,
     /// The indexes in `changes` of versions that an earlier read may have reported.
-    doubtful: Vec<(usize, Stamp)>,
+    possible_repeats: Vec<(usize, Stamp)>,
     seen: Context,
     /// A version that has expired by this time is reported as an expiry.
     ended_by: Hlc,
     /// The number of bytes that may still be read or reported.
-    room: usize,
+    budget: usize,
     /// Whether changes are reported as they were logged.
     is_log: bool,
 }
 
-/// Returns about `room` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
+/// Returns about `budget` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
 ///
 /// `store` must contain everything that was written when `resolved` was computed. A cursor that is not
 /// [covered](Cursor::is_covered) moves back, so at level stable the caller must wait until it is covered.
@@ -266,9 +266,9 @@ pub fn read(
     resolved: &Resolved,
     (cursor, filter): (&Cursor, &Filter),
     ends: Option<&Ends>,
-    room: usize,
+    budget: usize,
 ) -> Result<Page, ChangesError> {
-    read_page(store, resolved, (cursor, filter), ends, room, false)
+    read_page(store, resolved, (cursor, filter), ends, budget, false)
 }
 
 /// Like [`read`], but reports every change of every entry as it was logged. The value of each change in the page is an encoded
@@ -280,9 +280,9 @@ pub fn read_log(
     store: &dyn Reader,
     resolved: &Resolved,
     from: (&Cursor, &Filter),
-    room: usize,
+    budget: usize,
 ) -> Result<Page, ChangesError> {
-    read_page(store, resolved, from, None, room, true)
+    read_page(store, resolved, from, None, budget, true)
 }
 
 fn read_page(
@@ -290,7 +290,7 @@ fn read_page(
     resolved: &Resolved,
     (cursor, filter): (&Cursor, &Filter),
     ends: Option<&Ends>,
-    room: usize,
+    budget: usize,
     is_log: bool,
 ) -> Result<Page, ChangesError> {
     let from = cursor.within(resolved);
@@ -301,28 +301,28 @@ fn read_page(
         ended_by: ends.map_or(resolved.moment, |_| from.times.newest()),
         from,
         changes: Vec::new(),
-        told: BTreeSet::new(),
+        reported: BTreeSet::new(),
         newest: BTreeMap::new(),
-        doubtful: Vec::new(),
+        possible_repeats: Vec::new(),
         seen: Context::new(),
-        room,
+        budget,
         is_log,
     };
-    let cut = ends.map_or(Ok(None), |it| reading.cut_for_ends(it))?;
-    let cut = reading.tell_entries(cut)?.or(cut);
-    reading.leave_out_repeats()?;
+    let cut = ends.map_or(Ok(None), |it| reading.cut_for_expiries(it))?;
+    let cut = reading.report_entries(cut)?.or(cut);
+    reading.remove_repeats()?;
     let mut next = reading.from.advanced(resolved, cut);
     if let Some(ends) = ends {
-        reading.tell_ends(ends, &next)?;
+        reading.report_expiries(ends, &next)?;
     }
     if cut.is_none() && next.place.is_some() {
-        next.place = reading.tell_rows()?;
+        next.place = reading.report_rows()?;
     }
     Ok(Page {
         changes: reading.changes,
         more: cut.is_some() || next.place.is_some(),
         again: !cursor.is_covered(resolved),
-        lost: cursor.passes_losses(&next, resolved),
+        lost: cursor.losses_until(&next, resolved),
         seen: reading.seen,
         cursor: next,
     })
@@ -331,7 +331,7 @@ fn read_page(
 impl ChangeReader<'_> {
     /// Reports the entries up to the resolved timestamps and up to `cut`. If the page fills up first, returns the last
     /// timestamp that fit.
-    fn tell_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
+    fn report_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
         let mut entries = logs::MergedLogs::open(self)?;
         let mut last = None;
         while let Some(hlc) = entries
@@ -339,29 +339,29 @@ impl ChangeReader<'_> {
             .filter(|it| cut.is_none_or(|cut| *it <= cut))
         {
             // A cursor cannot point between two entries with the same timestamp.
-            if self.room == 0 && last.is_some_and(|it| it < hlc) {
+            if self.budget == 0 && last.is_some_and(|it| it < hlc) {
                 return Ok(last);
             }
             let Some((region, entry, bytes)) = entries.take(self.store)? else {
                 break;
             };
             last = last.max(Some(hlc));
-            let (told_before, mut told_bytes) = (self.changes.len(), 0);
+            let (reported_before, mut reported_bytes) = (self.changes.len(), 0);
             for change in &entry.changes {
                 match self.filter.passes(&change.row) {
-                    true if self.is_log => self.tell_logged(change, region, hlc)?,
-                    true if self.resolved.is_strong => self.tell_chosen(change, region, hlc),
-                    true => self.tell(change, region, hlc)?,
+                    true if self.is_log => self.report_logged(change, region, hlc)?,
+                    true if self.resolved.is_strong => self.report_chosen(change, region, hlc),
+                    true => self.report(change, region, hlc)?,
                     false => {}
                 }
             }
-            for change in &mut self.changes[told_before..] {
+            for change in &mut self.changes[reported_before..] {
                 change.logged = hlc;
-                told_bytes += change.size();
+                reported_bytes += change.size();
                 self.seen.raise(region, hlc);
                 self.seen.join(&entry.deps);
             }
-            self.room = self.room.saturating_sub(bytes.max(told_bytes));
+            self.budget = self.budget.saturating_sub(bytes.max(reported_bytes));
         }
         Ok(None)
     }
@@ -374,10 +374,10 @@ impl ChangeReader<'_> {
     }
 
     /// Reports one change of an entry, unless the reader has already received it.
-    fn tell(&mut self, change: &Change, region: RegionId, hlc: Hlc) -> Result<(), Damaged> {
+    fn report(&mut self, change: &Change, region: RegionId, hlc: Hlc) -> Result<(), Damaged> {
         let (row, stamp) = (&change.row, change.state.stamp().copied());
         let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
-        if !self.told.insert((row.clone(), stamp)) && !repeats {
+        if !self.reported.insert((row.clone(), stamp)) && !repeats {
             return Ok(());
         }
         let record = self.record(row)?;
@@ -387,22 +387,22 @@ impl ChangeReader<'_> {
             return Ok(());
         }
         let state = shown.map_or(&change.state, |it| &it.state);
-        let mut told = self.version(row, state, Some(region), hlc, self.ended_by);
+        let mut reported = self.version(row, state, Some(region), hlc, self.ended_by);
         if stamp.is_none() {
             match shown {
                 Some(record) => self.seen.join(&record.context()),
-                None => (told.kind, told.found) = (Kind::Delete, Found::Nothing),
+                None => (reported.kind, reported.found) = (Kind::Delete, Found::Nothing),
             }
         }
         // A row that is missing was deleted or has expired, and its tombstone was collected.
         let rules = self.resolved.rules;
-        let is_removal = told.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
+        let is_removal = reported.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
         let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
-        told.current = shown.is_some() || (is_collected && is_removal);
+        reported.current = shown.is_some() || (is_collected && is_removal);
         // The scan will report the value of a row that it has not reached yet, but it cannot report a deletion.
         // Deletions must still be sent, because a reader that resumes from the same cursor twice may already have rows
         // beyond the cursor's position.
-        if !self.has_row(row) && (told.kind == Kind::Put || !told.current) {
+        if !self.has_row(row) && (reported.kind == Kind::Put || !reported.current) {
             return Ok(());
         }
         // Only a strong operation logs a version a second time. The row shows whether it had one, unless the row was collected since
@@ -412,10 +412,10 @@ impl ChangeReader<'_> {
         let is_strong = change.chosen > Ballot::ZERO
             || may_be_collected
             || record.is_none_or(|it| it.chosen > Ballot::ZERO);
-        if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_told(it) && !repeats) {
-            self.doubtful.push((self.changes.len(), stamp));
+        if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_repeat(it) && !repeats) {
+            self.possible_repeats.push((self.changes.len(), stamp));
         }
-        self.changes.push(told);
+        self.changes.push(reported);
         Ok(())
     }
 

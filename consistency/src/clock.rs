@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_rise_when_the_wall_steps_back() {
+    fn ticks_increase_when_the_wall_clock_moves_back() {
         let mut clock = Clock::resume(Hlc::ZERO);
         let first = clock.tick(at(1000));
         assert!(clock.tick(at(10)) > first);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_far_future_is_refused_and_not_taken_over() {
+    fn clock_rejects_a_timestamp_far_in_the_future() {
         let mut clock = Clock::resume(Hlc::ZERO);
         clock.set_bounds(at(1000), false);
         clock.tick(at(1000));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_within_the_reserve_is_never_urgent() {
+    fn reservation_is_urgent_only_after_issuing_a_value_beyond_the_bound() {
         let mut clock = Clock::resume(Hlc::ZERO);
         clock.tick(at(1000));
         assert!(matches!(clock.reserve(), Some((_, true))));

@@ -577,7 +577,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back(value in any::<u64>()) {
+        fn numbers_round_trip(value in any::<u64>()) {
             let mut out = Encoder::default();
             out.number(value);
             let mut input = Decoder::new(&out.finish());
@@ -615,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
+    fn newer_format_is_rejected_with_its_version() {
         let record = Bytes::from_static(&[9, 1]);
         assert_eq!(
             u64::from_record(&record),

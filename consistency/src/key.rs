@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_named() {
+    fn empty_and_oversized_keys_are_rejected() {
         let long = vec![7; KEY_BYTES_MAX + 1];
         assert_eq!(
             Row::new(KeyspaceId(0), 1, b"", b"", None),
@@ -376,7 +376,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_come_back(p in proptest::collection::vec(0u8..4, 1..8), s in proptest::collection::vec(0u8..4, 0..8), e in proptest::option::of(proptest::collection::vec(0u8..4, 0..6))) {
+        fn row_key_parts_round_trip(p in proptest::collection::vec(0u8..4, 1..8), s in proptest::collection::vec(0u8..4, 0..8), e in proptest::option::of(proptest::collection::vec(0u8..4, 0..6))) {
             let row = row(&p, &s, e.as_deref());
             let parts = row.parts().unwrap();
             prop_assert_eq!(&parts.partition[..], &p[..]);
@@ -392,14 +392,14 @@ mod tests {
         }
 
         #[test]
-        fn rows_of_one_partition_key_begin_alike_and_no_others(p in proptest::collection::vec(0u8..3, 1..4), q in proptest::collection::vec(0u8..3, 1..4), s in proptest::collection::vec(0u8..3, 0..4)) {
+        fn rows_share_a_partition_prefix_only_within_one_partition_key(p in proptest::collection::vec(0u8..3, 1..4), q in proptest::collection::vec(0u8..3, 1..4), s in proptest::collection::vec(0u8..3, 0..4)) {
             let (one, other) = (row(&p, b"", None), row(&q, &s, Some(b"e")));
             let alike = partition_prefix(one.as_bytes()) == partition_prefix(other.as_bytes());
             prop_assert_eq!(alike, p == q);
         }
 
         #[test]
-        fn damaged_names_are_refused_not_panicking(bytes in proptest::collection::vec(any::<u8>(), 0..24)) {
+        fn parsing_a_damaged_row_key_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..24)) {
             let _ = partition_prefix(&bytes);
             let _ = Row::from_bytes(Bytes::from(bytes));
         }

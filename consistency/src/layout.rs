@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_back() {
+    fn storage_keys_round_trip() {
         let shard = ShardId {
             keyspace: KeyspaceId(7),
             index: 513,

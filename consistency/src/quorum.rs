@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_region_and_a_lost_node_in_each_other_leave_a_quorum() {
+    fn quorum_survives_the_loss_of_a_region_and_one_node_per_other_region() {
         let voters = voters(&[3, 3, 3]);
         let alive = [0, 1, 4, 5];
         assert!(voters.reached(|n| alive.contains(&n.0)));

@@ -17,33 +17,33 @@ pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
     change.state.stamp().copied().filter(|_| is_chosen)
 }
 
-/// Whether the chosen version `told`, from an entry with the timestamp `logged`, supersedes `version`.
+/// Whether the chosen version `reported`, from an entry with the timestamp `logged`, supersedes `version`.
 ///
 /// Strong versions restart after a tombstone is collected, so the timestamps are also compared. A node that logs a
 /// later value of a row has advanced its clock past the earlier value.
-pub(super) fn outdoes(told: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
+pub(super) fn supersedes(reported: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
     match rules.broken(Mutant::OlderChosenTold) {
-        true => told == *version,
-        false => told >= *version && logged >= version.hlc,
+        true => reported == *version,
+        false => reported >= *version && logged >= version.hlc,
     }
 }
 
 impl ChangeReader<'_> {
     /// Reports one change of an entry, if it is chosen and newer than the versions already reported.
-    pub(super) fn tell_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
+    pub(super) fn report_chosen(&mut self, change: &Change, region: RegionId, hlc: Hlc) {
         let (row, rules) = (&change.row, self.resolved.rules);
-        let is_news = |it: &Stamp| {
+        let is_new = |it: &Stamp| {
             let newest = self.newest.get(row);
-            !newest.is_some_and(|(told, logged)| outdoes(*told, *logged, it, rules))
+            !newest.is_some_and(|(reported, logged)| supersedes(*reported, *logged, it, rules))
         };
-        let Some(stamp) = chosen(change, rules).filter(is_news) else {
+        let Some(stamp) = chosen(change, rules).filter(is_new) else {
             return;
         };
         self.newest.insert(row.clone(), (stamp, hlc));
-        if self.may_be_told(&stamp) {
-            self.doubtful.push((self.changes.len(), stamp));
+        if self.may_be_repeat(&stamp) {
+            self.possible_repeats.push((self.changes.len(), stamp));
         }
-        let told = self.version(row, &change.state, Some(region), hlc, self.ended_by);
-        self.changes.push(told);
+        let reported = self.version(row, &change.state, Some(region), hlc, self.ended_by);
+        self.changes.push(reported);
     }
 }

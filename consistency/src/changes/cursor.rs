@@ -111,8 +111,8 @@ impl Cursor {
     /// Advances the cursor to the resolved timestamps, but not beyond `cut`.
     pub(super) fn advanced(&self, resolved: &Resolved, cut: Option<Hlc>) -> Cursor {
         let mut cursor = self.clone();
-        let told = resolved.each(|_, time| cut.map_or(time, |it| it.min(time)));
-        cursor.times.join(&told);
+        let reported = resolved.each(|_, time| cut.map_or(time, |it| it.min(time)));
+        cursor.times.join(&reported);
         cursor
     }
 
@@ -120,7 +120,7 @@ impl Cursor {
     /// entry](Resolved::has_news) in between.
     pub fn without_news(&self, resolved: &Resolved) -> Page {
         let mut page = Page::empty(Cursor::now(resolved));
-        page.lost = self.passes_losses(&page.cursor, resolved);
+        page.lost = self.losses_until(&page.cursor, resolved);
         page
     }
 
@@ -132,7 +132,7 @@ impl Cursor {
 
     /// The ranges of lost writes that end between this cursor and `next`. Each reader therefore learns of each loss
     /// once.
-    pub(super) fn passes_losses(&self, next: &Cursor, resolved: &Resolved) -> Vec<(RegionId, Gap)> {
+    pub(super) fn losses_until(&self, next: &Cursor, resolved: &Resolved) -> Vec<(RegionId, Gap)> {
         if resolved.rules.broken(Mutant::LossNotStreamed) {
             return Vec::new();
         }
@@ -142,7 +142,7 @@ impl Cursor {
         let given_up = resolved.given_up.iter();
         let given_up = given_up.filter(|it| self.times.stage() < *it.1);
         let given_up = given_up.map(|(region, _)| (*region, self.times.get(*region)));
-        let given_up = given_up.filter(|(_, told)| *told > Hlc::ZERO);
+        let given_up = given_up.filter(|(_, reported)| *reported > Hlc::ZERO);
         let until = |to| Gap {
             from: Hlc::ZERO,
             to,
@@ -154,7 +154,7 @@ impl Cursor {
         let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));
         let former = resolved.former_gaps.iter().copied();
         let gaps = gaps.chain(former.filter(|it| has_moved && is_inside(it)));
-        gaps.chain(given_up.map(|(region, told)| (region, until(told))))
+        gaps.chain(given_up.map(|(region, reported)| (region, until(reported))))
             .collect()
     }
 
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_comes_back_and_no_damaged_one() {
+    fn cursor_round_trips_and_damaged_bytes_are_rejected() {
         for place in [None, Some(&b""[..]), Some(b"\0\x03\0\x01ada")] {
             let bytes = cursor(place).encode(OURS.0, OURS.1);
             assert_eq!(Cursor::decode(OURS, NOW, &bytes), Ok(cursor(place)));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_of_another_cluster_or_keyspace_is_refused() {
+    fn cursor_of_another_cluster_or_keyspace_is_rejected() {
         let of = |cluster, keyspace| cursor(None).encode(cluster, keyspace);
         let refused = Cursor::decode(OURS, NOW, &of(ClusterId(8), OURS.1));
         assert_eq!(refused, Err(TokenError::OtherCluster.into()));
@@ -277,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(mut body in proptest::collection::vec(0u8..6, 0..40)) {
+        fn cursor_decoding_never_panics(mut body in proptest::collection::vec(0u8..6, 0..40)) {
             body.extend(check(&body));
             let _ = Cursor::decode(OURS, NOW, &body);
         }

@@ -128,42 +128,42 @@ impl Ends {
 
 impl ChangeReader<'_> {
     /// The timestamp at which the due expiries fill the page, or `None` if they all fit.
-    pub(super) fn cut_for_ends(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
+    pub(super) fn cut_for_expiries(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
         let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);
         if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
             return Err(ChangesError::TooOld { oldest: forgotten });
         }
-        let (newest, mut room) = (self.resolved.times.newest(), self.room);
+        let (newest, mut budget) = (self.resolved.times.newest(), self.budget);
         let due = ends.after(since).take_while(|it| it.0 < newest);
         let mut followed = due.filter(|it| self.filter.passes(&it.1));
         let last = followed.find(|(_, row)| {
-            room = room.saturating_sub(size_of::<RowChange>() + row.as_bytes().len());
-            room == 0
+            budget = budget.saturating_sub(size_of::<RowChange>() + row.as_bytes().len());
+            budget == 0
         });
         Ok(last.map(|it| it.0))
     }
 
     /// Reports the expiries between the cursor and `next`.
-    pub(super) fn tell_ends(&mut self, ends: &Ends, next: &Cursor) -> Result<(), Damaged> {
+    pub(super) fn report_expiries(&mut self, ends: &Ends, next: &Cursor) -> Result<(), Damaged> {
         let (since, until) = (self.from.times.newest(), next.times.newest());
         let mut due: BTreeSet<_> = ends
             .after(since)
             .take_while(|it| it.0 <= until)
             .cloned()
             .collect();
-        let just_told = self
+        let just_reported = self
             .changes
             .iter()
             .filter(|it| since < it.expires_at && it.expires_at <= until);
-        due.extend(just_told.map(|it| (it.expires_at, it.row.clone())));
+        due.extend(just_reported.map(|it| (it.expires_at, it.row.clone())));
         due.retain(|it| self.filter.passes(&it.1) && self.has_row(&it.1));
         for (ends_at, row) in due {
             let Some(record) = self.record(&row)? else {
                 continue;
             };
-            let is_told = next.has_told(&record.touched)
+            let is_reported = next.has_told(&record.touched)
                 || self.resolved.rules.broken(Mutant::EndsBeforeTold);
-            if record.state.expires_at() == ends_at && is_told {
+            if record.state.expires_at() == ends_at && is_reported {
                 let end = self.version(&row, &record.state, None, ends_at, until);
                 self.seen.pass(ends_at);
                 self.changes.push(RowChange {

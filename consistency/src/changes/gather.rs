@@ -78,9 +78,9 @@ pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
     }
     // A later page reports the rows from the combined scan position on.
     let place = joined.cursor.place.as_ref();
-    let is_told =
+    let is_reported =
         |it: &RowChange| it.kind != Kind::Row || place.is_none_or(|at| it.row.as_bytes() < at);
-    joined.changes.retain(is_told);
+    joined.changes.retain(is_reported);
     joined.changes.sort_by_key(|it| it.logged);
     Ok(joined)
 }

@@ -91,7 +91,7 @@ impl LogReader {
     fn read_ahead(&mut self, store: &dyn Reader) -> Result<(), Damaged> {
         let key = |seq| layout::entry(self.shard, self.origin, seq);
         let (from, to) = (key(self.next), key(self.end.0 + 1));
-        let (mut room, mut failed) = (CHANGES_READ_AHEAD_BYTES, None);
+        let (mut budget, mut failed) = (CHANGES_READ_AHEAD_BYTES, None);
         store.scan(Family::Log, &from, Some(&to), &mut |key, stored| {
             if layout::entry_of(key).is_none_or(|it| it.2 != self.next) {
                 return ControlFlow::Break(());
@@ -101,8 +101,8 @@ impl LogReader {
                 Err(damage) => failed = Some(damage),
             }
             self.next += 1;
-            room = room.saturating_sub(stored.len());
-            match room == 0 || failed.is_some() {
+            budget = budget.saturating_sub(stored.len());
+            match budget == 0 || failed.is_some() {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }

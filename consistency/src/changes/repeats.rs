@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::chosen::{chosen, outdoes};
+use super::chosen::{chosen, supersedes};
 use super::{ChangeReader, ChangesError};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
@@ -23,7 +23,7 @@ type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
 impl ChangeReader<'_> {
     /// Whether an entry up to the cursor may contain this version. No entry is older than the version, because a node
     /// that logs a value has advanced its clock past the value's timestamp.
-    pub(super) fn may_be_told(&self, version: &Stamp) -> bool {
+    pub(super) fn may_be_repeat(&self, version: &Stamp) -> bool {
         let newest = self.from.times.newest();
         match self.resolved.rules.broken(Mutant::EqualClockIsNews) {
             true => version.hlc < newest,
@@ -32,18 +32,18 @@ impl ChangeReader<'_> {
     }
 
     /// Whether `version` is a repeat for a reader that has passed `change`, in an entry with the timestamp `logged`.
-    fn has_told(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
+    fn makes_repeat(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {
-            true => chosen(change, rules).is_some_and(|it| outdoes(it, logged, version, rules)),
+            true => chosen(change, rules).is_some_and(|it| supersedes(it, logged, version, rules)),
             false => change.state.stamp() == Some(version),
         }
     }
 
-    /// Removes the doubtful versions that already appear in entries up to the cursor.
-    pub(super) fn leave_out_repeats(&mut self) -> Result<(), ChangesError> {
+    /// Removes the possible repeats that already appear in entries up to the cursor.
+    pub(super) fn remove_repeats(&mut self) -> Result<(), ChangesError> {
         let mut shards: BTreeMap<ShardId, RowVersions> = BTreeMap::new();
-        for (place, stamp) in std::mem::take(&mut self.doubtful) {
+        for (place, stamp) in std::mem::take(&mut self.possible_repeats) {
             let row = self.changes[place].row.clone();
             let versions = shards.entry(row.shard()).or_default();
             versions.entry(row).or_default().push((stamp, place));
@@ -56,13 +56,13 @@ impl ChangeReader<'_> {
             let Some(versions) = shards.get_mut(&log.shard) else {
                 continue;
             };
-            let told = self.from.times.get(log.region);
+            let reported = self.from.times.get(log.region);
             let oldest = versions.values().flatten().map(|it| it.0.hlc).min();
-            let Some(oldest) = oldest.filter(|it| *it <= told.min(log.end.1)) else {
+            let Some(oldest) = oldest.filter(|it| *it <= reported.min(log.end.1)) else {
                 continue;
             };
             log.enter(self.store, Hlc(oldest.0.saturating_sub(1)))?;
-            while !versions.is_empty() && log.peek(self.store)?.is_some_and(|it| it <= told) {
+            while !versions.is_empty() && log.peek(self.store)?.is_some_and(|it| it <= reported) {
                 let Some((entry, _)) = log.take() else {
                     break;
                 };
@@ -71,7 +71,7 @@ impl ChangeReader<'_> {
                         continue;
                     };
                     let repeats =
-                        of_row.extract_if(.., |it| self.has_told(change, entry.hlc, &it.0));
+                        of_row.extract_if(.., |it| self.makes_repeat(change, entry.hlc, &it.0));
                     repeats.for_each(|(_, place)| is_repeat[place] = true);
                     if of_row.is_empty() {
                         versions.remove(&change.row);

@@ -97,7 +97,7 @@ fn collected_before(
 
 impl ChangeReader<'_> {
     /// Reports one change of an entry, with the encoded [`LoggedChange`] as its value.
-    pub(super) fn tell_logged(
+    pub(super) fn report_logged(
         &mut self,
         change: &Change,
         region: RegionId,
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn change_reports_a_collection_only_if_it_can_have_followed_it() {
+    fn change_reports_only_a_collection_that_can_have_preceded_it() {
         const LOGGED_MS: u64 = 900_000;
         let record = |ms: u64, value: Option<&'static str>| {
             let mut touched = Context::new();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_tells_a_new_add_from_a_repeated_add() {
+    fn replay_distinguishes_a_new_add_from_a_repeated_add() {
         let old = strong_add(4, 899_990);
         let mut row = RowState::from_full_backup(State::Element(old.remove_observed()), 900_000);
         row.apply(&change(State::Element(old), 900_010, 600_000));

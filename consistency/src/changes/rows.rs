@@ -15,7 +15,7 @@ use crate::record::Record;
 impl ChangeReader<'_> {
     /// Reports rows from the cursor's scan position until the page is full, but at least one. Returns the next
     /// position, or `None` at the end.
-    pub(super) fn tell_rows(&mut self) -> Result<Option<Bytes>, Damaged> {
+    pub(super) fn report_rows(&mut self) -> Result<Option<Bytes>, Damaged> {
         let (store, place) = (self.store, self.from.place.clone().unwrap_or_default());
         let (mut last, mut next, mut failed) = (Vec::new(), None, None);
         for shard in &self.filter.shards {
@@ -25,12 +25,12 @@ impl ChangeReader<'_> {
                 continue;
             }
             store.scan(Family::Data, from, to.as_deref(), &mut |key, stored| {
-                if self.room == 0 && !last.is_empty() {
+                if self.budget == 0 && !last.is_empty() {
                     next = Some(between(&last, key));
                     return ControlFlow::Break(());
                 }
                 key.clone_into(&mut last);
-                failed = self.tell_row(key, &stored).err();
+                failed = self.report_row(key, &stored).err();
                 match failed {
                     Some(_) => ControlFlow::Break(()),
                     None => ControlFlow::Continue(()),
@@ -43,22 +43,22 @@ impl ChangeReader<'_> {
         failed.map_or(Ok(next), Err)
     }
 
-    fn tell_row(&mut self, key: &[u8], stored: &Bytes) -> Result<(), Damaged> {
+    fn report_row(&mut self, key: &[u8], stored: &Bytes) -> Result<(), Damaged> {
         let record: Record = decode(Family::Data, key, stored)?;
         let mut bytes = key.len() + stored.len();
         let row = Row::from_bytes(Bytes::copy_from_slice(key));
         if let Some(row) = row.filter(|it| !it.is_internal()) {
             let last = record.touched.iter().max_by_key(|it| it.1);
             let (region, hlc) = (last.map(|it| it.0), record.touched.newest());
-            let mut told = self.version(&row, &record.state, region, hlc, self.resolved.moment);
-            if told.kind == Kind::Put {
-                told.kind = Kind::Row;
-                bytes = bytes.max(told.size());
+            let mut reported = self.version(&row, &record.state, region, hlc, self.resolved.moment);
+            if reported.kind == Kind::Put {
+                reported.kind = Kind::Row;
+                bytes = bytes.max(reported.size());
                 self.seen.join(&record.context());
-                self.changes.push(told);
+                self.changes.push(reported);
             }
         }
-        self.room = self.room.saturating_sub(bytes);
+        self.budget = self.budget.saturating_sub(bytes);
         Ok(())
     }
 }

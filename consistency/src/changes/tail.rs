@@ -142,9 +142,9 @@ impl<T: AsRef<Resolved>> Tail<T> {
         quorums_changed || !page.lost.is_empty()
     }
 
-    /// Returns the pages after a cursor, until they exceed `room` bytes. Returns `None` if the reader must read the store, because it
+    /// Returns the pages after a cursor, until they exceed `budget` bytes. Returns `None` if the reader must read the store, because it
     /// is reading rows or no page begins at its cursor.
-    pub fn cached(&self, cursor: &Cursor, mut room: usize) -> Option<CachedPages> {
+    pub fn cached(&self, cursor: &Cursor, mut budget: usize) -> Option<CachedPages> {
         let resolved = self.resolved().filter(|_| cursor.place.is_none())?;
         let mut pages = Vec::new();
         if cursor.times != self.end {
@@ -156,8 +156,8 @@ impl<T: AsRef<Resolved>> Tail<T> {
             }
             for (_, page) in self.pages.range(first..) {
                 pages.push(Arc::clone(page));
-                room = room.saturating_sub(size(page));
-                if room == 0 {
+                budget = budget.saturating_sub(size(page));
+                if budget == 0 {
                     break;
                 }
             }

@@ -29,16 +29,16 @@ impl Moves {
     /// to `to` needs one of them.
     pub fn without(&self, to: &Topology, absent: &BTreeSet<NodeId>, version: u64) -> Option<Moves> {
         let under_way = self.under_way.as_ref()?;
-        let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
+        let is_present = |node| !absent.contains(&node) && !self.gives_up(node);
         let is_unchanged = |node: &NodeId| {
             let region = to.region_of(*node);
             let [old, new] = [&*under_way.from, to].map(|it| it.regions.get(&region?));
             old.is_some() && old == new
         };
         let mut known = self.known_to_absent().into_iter();
-        let can_be_told = known.any(|it| to.has(it) && is_there(it));
+        let can_catch_up = known.any(|it| to.has(it) && is_present(it));
         let may_move = |shard| self.moves_without(shard, [&under_way.from, to], absent);
-        let is_enough = can_be_told && deciders(to).reached(is_there);
+        let is_enough = can_catch_up && deciders(to).reached(is_present);
         (is_enough && absent.iter().all(is_unchanged) && to.shards().all(may_move)).then(|| {
             let mut moves = self.clone();
             (moves.absences.absent, moves.since) = (absent.clone(), version);
@@ -71,12 +71,12 @@ impl Moves {
         // An absent node could reveal entries of a force-removed node after sessions have stopped waiting for that
         // writer.
         let may_hide_entries = has_absent(&old.all) && old.all.nodes().any(|it| self.gives_up(it));
-        let is_there = |node| !absent.contains(&node) && !self.gives_up(node);
+        let is_present = |node| !absent.contains(&node) && !self.gives_up(node);
         old == new
             || (absent.iter().all(keeps_role)
                 && !(may_take_shares || may_hide_entries)
-                && old.voting.reached(is_there)
-                && new.voting.reached(is_there))
+                && old.voting.reached(is_present)
+                && new.voting.reached(is_present))
     }
 
     fn known_to_absent(&self) -> BTreeSet<NodeId> {

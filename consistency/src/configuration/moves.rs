@@ -62,7 +62,7 @@ impl Move {
         let mut from = with_keyspaces_of(before, next)?;
         from.former.clear();
         Ok(Move {
-            sealing: to_be_sealed(&from, next),
+            sealing: regions_to_seal(&from, next),
             from: Arc::new(from),
             begun: version,
             stage: Stage::Learning,
@@ -75,7 +75,7 @@ impl Move {
     /// shard could start on a force-removed node.
     fn with_keyspaces_of(&self, next: &Topology) -> Result<Move, MoveRefused> {
         let from = Arc::new(with_keyspaces_of(&self.from, next)?);
-        let fits = self.given_up.is_empty() && to_be_sealed(&from, next) == self.sealing;
+        let fits = self.given_up.is_empty() && regions_to_seal(&from, next) == self.sealing;
         let wider = Move {
             from,
             ..self.clone()
@@ -85,7 +85,7 @@ impl Move {
 
     /// Whether the move can be rolled back. A force-removed node must not count again, because a node that lost data
     /// may have recovered its votes without that node.
-    fn may_go_back(&self) -> bool {
+    fn may_roll_back(&self) -> bool {
         self.stage < Stage::Moved && self.given_up.is_empty()
     }
 }
@@ -184,7 +184,7 @@ impl Moves {
                     (Some(Move::begin(before, next, version)?), version);
             }
             (Some(it), false) if !same_places(&it.from, next) => return Err(MoveRefused::UnderWay),
-            (Some(it), false) if !it.may_go_back() => {
+            (Some(it), false) if !it.may_roll_back() => {
                 return Err(MoveRefused::TooLateToGoBack);
             }
             (Some(_), false) => (moves.under_way, moves.since) = (None, version),
@@ -192,12 +192,12 @@ impl Moves {
         debug_assert!(
             match (&self.under_way, &moves.under_way) {
                 (Some(old), Some(new)) => (old.begun, old.stage) == (new.begun, new.stage),
-                (Some(old), None) => old.may_go_back(),
+                (Some(old), None) => old.may_roll_back(),
                 (None, new) => new.as_ref().is_none_or(|it| it.stage == Stage::Learning),
             },
             "a topology change can only start, keep or roll back a move"
         );
-        moves.give_up(next, given_up, version)?;
+        moves.force_remove(next, given_up, version)?;
         if moves.since != self.since {
             // The remaining nodes may not form the quorums without the absent nodes.
             moves.absences.absent.clear();
@@ -205,7 +205,7 @@ impl Moves {
         Ok(moves)
     }
 
-    fn give_up(
+    fn force_remove(
         &mut self,
         next: &Topology,
         nodes: &BTreeSet<NodeId>,
@@ -332,7 +332,7 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
 
 /// The regions in which the change replaces, resizes or creates a set of several replicas. These regions stop using
 /// rosters, because a roster supports only one set of nodes.
-fn to_be_sealed(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
+fn regions_to_seal(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
     let mut regions = BTreeSet::new();
     for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {
         for region in &new.regions {

@@ -37,18 +37,18 @@ impl Moves {
     ) -> bool {
         let is_out = |node| self.gives_up(node) || is_evicted(node);
         let is_lost = |node| is_lost(node) && !is_out(node);
-        let tells_nothing = |node| is_lost(node) || is_out(node);
+        let is_unavailable = |node| is_lost(node) || is_out(node);
         let forgetful = |node| self.gives_up(node) || (is_lost(node) && !remembers(node));
         let strands_in = |shard| {
             let placement = Placement::of(next, self, shard);
             let voters = placement.voters();
             voters.regions().iter().any(|(region, nodes)| {
                 nodes.iter().any(|it| is_lost(*it))
-                    && voters.may_know_alone(*region, tells_nothing, forgetful)
+                    && voters.may_know_alone(*region, is_unavailable, forgetful)
             })
         };
         let deciders = deciders(self.under_way.as_ref().map_or(next, |it| &it.from));
-        (deciders.nodes().any(is_lost) && deciders.reached(tells_nothing))
+        (deciders.nodes().any(is_lost) && deciders.reached(is_unavailable))
             || next.shards().any(strands_in)
     }
 }

@@ -40,7 +40,7 @@ fn without(mut topology: Topology, node: u16) -> Topology {
 }
 
 #[test]
-fn nobody_is_given_up_without_whom_the_end_of_the_move_could_not_be_decided() {
+fn force_removal_is_rejected_if_the_node_is_needed_to_end_the_move() {
     let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
     let step = |moves: &Moves, from, given_up: &[NodeId]| {
         moves.followed_by((from, &after), &given_up.iter().copied().collect(), 4)
@@ -53,7 +53,7 @@ fn nobody_is_given_up_without_whom_the_end_of_the_move_could_not_be_decided() {
 }
 
 #[test]
-fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
+fn move_is_rejected_if_it_could_lose_data_or_another_is_in_progress() {
     let (before, after) = (topology(&[3, 1]), without(topology(&[3, 1]), 1));
     let step = |moves: &Moves, topologies, given_up: &[u16]| {
         moves.followed_by(
@@ -149,7 +149,7 @@ fn a_move_is_refused_where_it_could_lose_something_or_another_is_under_way() {
 }
 
 #[test]
-fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back() {
+fn force_removal_cannot_leave_a_minority_in_a_region_or_be_rolled_back() {
     let mut before = topology(&[3, 1, 1]);
     for keyspace in &mut before.keyspaces {
         (keyspace.regions, keyspace.replicas) = (before.regions.keys().copied().collect(), 3);
@@ -170,7 +170,7 @@ fn a_region_is_given_up_whole_or_keeps_a_majority_and_is_not_taken_back() {
 }
 
 #[test]
-fn every_message_comes_back_and_no_part_of_one_is_taken() {
+fn chain_messages_round_trip_and_truncated_ones_are_rejected() {
     let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
     let moves = Moves::default().followed_by((&before, &after), &BTreeSet::new(), 7);
     let eviction = Eviction {
@@ -228,7 +228,7 @@ fn every_message_comes_back_and_no_part_of_one_is_taken() {
 }
 
 #[test]
-fn a_topology_follows_where_numbers_mean_the_same() {
+fn topology_change_must_keep_the_meaning_of_stored_numbers() {
     type Edit = fn(&mut Topology);
     let cases: [(Edit, bool); 9] = [
         (|it| it.keyspaces[0].ttl = None, true),

@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fields_come_back_and_stand_in_order_of_their_names(a in fields(), b in fields()) {
+        fn fields_round_trip_and_sort_by_name(a in fields(), b in fields()) {
             prop_assert_eq!(Field::decode(&a.encode()), Some(a.clone()));
             prop_assert_eq!(a.encode() == b.encode(), a == b);
             if a.name != b.name {
@@ -109,7 +109,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_refused_or_comes_back(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
+        fn random_bytes_are_rejected_or_round_trip(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
             if let Some(field) = Field::decode(&bytes) {
                 prop_assert_eq!(&field.encode()[..], &bytes[..]);
             }

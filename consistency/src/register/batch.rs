@@ -178,7 +178,7 @@ mod tests {
     use crate::version::{Ballot, Stamp, Tag};
 
     #[test]
-    fn what_travels_comes_back_as_it_was() {
+    fn batches_and_their_results_round_trip() {
         let operation = |action| Operation {
             action,
             request: Some(RequestId {

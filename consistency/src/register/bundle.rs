@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_bundle_are_refused() {
+    fn bundle_decoding_rejects_invalid_bytes() {
         let twice = Bytes::from_static(&[1, 2, 1, b'a', 0, 1, b'a', 0]);
         assert!(Bundle::of(Some(&twice)).is_err());
         assert!(Bundle::of(Some(&Bytes::from_static(b"text"))).is_err());

@@ -163,39 +163,51 @@ mod tests {
         }
     }
 
-    fn run(slot: &mut Slot, asker: &Slot, n: u64, what: &[Operation]) -> Result<Executed, Nack> {
-        let asker = Promises::of(NodeId(0), promise(asker));
+    fn run(
+        slot: &mut Slot,
+        requester: &Slot,
+        n: u64,
+        what: &[Operation],
+    ) -> Result<Executed, Nack> {
+        let requester = Promises::of(NodeId(0), promise(requester));
         let own = (NodeId(1), promise(slot));
-        match take(slot, asker, own, &voters(3), &[batch(n, what)], place(n))? {
+        match take(
+            slot,
+            requester,
+            own,
+            &voters(3),
+            &[batch(n, what)],
+            place(n),
+        )? {
             Taken::Executed(executed) => Ok(executed),
             Taken::Promised(promises) => panic!("{promises:?} are a quorum"),
         }
     }
 
     #[test]
-    fn it_rests_on_the_newer_of_both_promises() {
-        let (mut asker, mut slot) = (Slot::default(), Slot::default());
-        let first = run(&mut slot, &asker, 5, &[put("old")]).unwrap();
+    fn delegate_builds_on_the_newer_of_two_promises() {
+        let (mut requester, mut slot) = (Slot::default(), Slot::default());
+        let first = run(&mut slot, &requester, 5, &[put("old")]).unwrap();
         assert_eq!((slot.promised, slot.accepted), (ballot(5), ballot(5)));
-        let newer = run(&mut asker, &slot, 7, &[put("new")]).unwrap();
+        let newer = run(&mut requester, &slot, 7, &[put("new")]).unwrap();
         assert_eq!(newer.value.strong_version, first.value.strong_version + 1);
         let etag = newer.value.etag();
         let swap = Operation {
             action: Action::CompareAndSet(Expect::Etag(etag), None),
             ..put("")
         };
-        let swapped = run(&mut slot, &asker, 9, &[swap]).unwrap();
+        let swapped = run(&mut slot, &requester, 9, &[swap]).unwrap();
         assert!(matches!(swapped.outcomes[..], [Outcome::Done { .. }]));
         assert_eq!(swapped.value.strong_version, newer.value.strong_version + 1);
     }
 
     #[test]
     fn a_ballot_is_executed_once_and_never_below_a_promise() {
-        let (asker, mut slot) = (Slot::default(), Slot::default());
-        run(&mut slot, &asker, 5, &[put("a")]).unwrap();
+        let (requester, mut slot) = (Slot::default(), Slot::default());
+        run(&mut slot, &requester, 5, &[put("a")]).unwrap();
         let before = slot.clone();
         for n in [5, 4] {
-            let refused = run(&mut slot, &asker, n, &[put("b")]);
+            let refused = run(&mut slot, &requester, n, &[put("b")]);
             let promised = ballot(5);
             assert_eq!(refused, Err(Nack { promised }));
         }
@@ -203,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_goes_on_until_a_quorum_has_promised() {
+    fn batch_is_forwarded_until_a_quorum_has_promised() {
         let replicas = |n: u16| (RegionId(n as u8), (3 * n..3 * n + 3).map(NodeId).collect());
         let voters = Voters::new((0..3).map(replicas).collect());
         let mut slots = vec![Slot::default(); 9];

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ballot_is_kept_once_a_quorum_promised_it_along() {
+    fn ballot_is_reserved_once_a_quorum_has_promised_it() {
         let alone = |n: u16| (RegionId(n as u8), vec![NodeId(n)]);
         let voters = Voters::new((0..5).map(alone).collect());
         let (after, next) = (ballot(5, 0), ballot(6, 0));
@@ -123,19 +123,19 @@ mod tests {
     }
 
     #[test]
-    fn it_is_promised_with_the_value_and_not_where_a_higher_one_came_by() {
+    fn acceptor_promises_the_next_ballot_unless_a_higher_ballot_intervened() {
         let (next, rules) = (ballot(6, 0), Rules::default());
         let mut slot = accepted(5);
         assert!(slot.promise_along(next, rules));
         assert_eq!(slot.promised, next);
         assert!(slot.promise_along(next, rules), "the message came twice");
-        assert!(slot.prepare(ballot(6, 1)).is_ok(), "whoever comes by wins");
+        assert!(slot.prepare(ballot(6, 1)).is_ok(), "a higher ballot wins");
         assert!(!slot.promise_along(next, rules));
         assert_eq!(slot.promised, ballot(6, 1));
     }
 
     #[test]
-    fn its_group_rests_on_the_value_that_was_promised_with_it() {
+    fn reserved_ballot_builds_only_on_the_value_accepted_with_it() {
         let kept = Kept {
             ballot: ballot(6, 0),
             after: ballot(5, 0),
@@ -144,7 +144,7 @@ mod tests {
         let mut slot = accepted(5);
         assert_eq!(rests(&slot), Some(kept.after));
         slot.prepare(ballot(7, 1)).unwrap();
-        assert_eq!(rests(&slot), None, "somebody came by");
+        assert_eq!(rests(&slot), None, "another proposer intervened");
         assert_eq!(rests(&accepted(4)), None, "an older value");
         assert_eq!(rests(&Slot::default()), None, "none");
     }

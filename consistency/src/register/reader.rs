@@ -150,7 +150,7 @@ mod tests {
     use crate::version::Origin;
 
     #[test]
-    fn a_quorum_that_accepted_the_newest_ballot_proves_it_beside_older_answers() {
+    fn quorum_proves_the_newest_ballot_despite_older_responses() {
         let region = |r: u8| (u16::from(r) * 3..u16::from(r) * 3 + 3).map(NodeId);
         let regions = (0..3).map(|r| (RegionId(r), region(r).collect()));
         let voters = Voters::new(regions.collect());

@@ -28,7 +28,7 @@ fn ends(incarnation: u32, seq: Seq) -> Ends {
 }
 
 #[test]
-fn the_most_ends_that_the_manual_allows_leave_room_in_a_message() {
+fn roster_with_the_maximum_number_of_ended_logs_fits_in_a_message() {
     let shard = ShardId {
         keyspace: KeyspaceId(255),
         index: 4095,
@@ -45,7 +45,7 @@ fn the_most_ends_that_the_manual_allows_leave_room_in_a_message() {
 }
 
 #[test]
-fn a_term_ends_when_its_node_is_closed_or_begins_again() {
+fn term_ends_when_its_node_is_closed_or_reopened() {
     let first = Roster::first(nodes(3));
     assert!(!first.has_ended(X, 0));
     let closed = first.closing(X, ends(1, 5));
@@ -58,7 +58,7 @@ fn a_term_ends_when_its_node_is_closed_or_begins_again() {
 }
 
 #[test]
-fn an_end_never_changes() {
+fn recorded_log_end_never_changes() {
     let closed = Roster::first(nodes(3)).closing(X, ends(1, 5));
     let again = closed.opening(X, ends(1, 9)).closing(X, ends(1, 7));
     assert_eq!(again.ends(), &ends(1, 5));
@@ -66,7 +66,7 @@ fn an_end_never_changes() {
 }
 
 #[test]
-fn a_majority_stays_open() {
+fn roster_keeps_a_majority_of_replicas_open() {
     for (count, closable) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
         let mut roster = Roster::first(nodes(count));
         let mut closed = 0;
@@ -82,7 +82,7 @@ fn a_majority_stays_open() {
 }
 
 #[test]
-fn the_longest_prefix_counts() {
+fn log_ends_at_the_longest_reported_prefix() {
     let log = (SHARD, origin(X, 1));
     let other = (SHARD, origin(X, 2));
     let found = longest([(log, 3), (other, 0), (log, 5), (log, 4)]);
@@ -90,7 +90,7 @@ fn the_longest_prefix_counts() {
 }
 
 #[test]
-fn a_promise_refuses_lower_ballots_and_the_fenced_node() {
+fn acceptor_rejects_lower_ballots_and_the_fenced_node_after_a_promise() {
     let known = Roster::first(nodes(3));
     let mut acceptor = Acceptor::default();
     assert!(acceptor.takes(X, 0, &known));
@@ -112,7 +112,7 @@ fn a_promise_refuses_lower_ballots_and_the_fenced_node() {
 }
 
 #[test]
-fn what_is_accepted_counts_until_its_version_is_known_to_be_chosen() {
+fn accepted_roster_is_kept_until_its_version_is_known_to_be_chosen() {
     let known = Roster::first(nodes(3));
     let mut acceptor = Acceptor::default();
     let closed = Arc::new(known.closing(X, ends(1, 5)));
@@ -162,7 +162,7 @@ fn rosters() -> impl Strategy<Value = Roster> {
 
 proptest! {
     #[test]
-    fn what_is_stored_is_read_again(roster in rosters(), n in 0u64..9, fence in 0u16..5) {
+    fn rosters_and_acceptors_round_trip(roster in rosters(), n in 0u64..9, fence in 0u16..5) {
         prop_assert_eq!(Roster::from_record(&roster.to_record()), Ok(roster.clone()));
         let mut acceptor = Acceptor::default();
         let version = roster.version() + 1;

@@ -55,9 +55,9 @@ struct DecodedItem {
 /// items, or 40 MB. It typically needs about 110 bytes per differing item.
 #[derive(Clone, Debug, Default)]
 pub struct Difference {
-    /// The total of the whole difference. `unfound` is the total of the items that are not decoded yet.
+    /// The total of the whole difference. `undecoded` is the total of the items that are not decoded yet.
     total: u64,
-    unfound: u64,
+    undecoded: u64,
     /// The received symbols, without the decoded items.
     symbols: Vec<Symbol>,
     /// The indexes of the symbols that may contain a single item and must be checked, without duplicates.
@@ -91,14 +91,14 @@ impl Difference {
             return Err(Undecodable::NotNext { next });
         }
         if next == 0 {
-            (self.total, self.unfound) = (symbols.total(), symbols.total());
+            (self.total, self.undecoded) = (symbols.total(), symbols.total());
         } else if self.total != symbols.total() {
             return Err(Undecodable::OtherSet);
         }
         for symbol in symbols.symbols() {
             self.take(*symbol)?;
             // Every item is in the first symbol.
-            if self.unfound == 0 && self.symbols[0] == Symbol::default() {
+            if self.undecoded == 0 && self.symbols[0] == Symbol::default() {
                 return self.differing().map(Some);
             }
         }
@@ -127,7 +127,7 @@ impl Difference {
         while let Some(at) = self.candidates.pop() {
             self.is_candidate[at as usize] = false;
             if let Some((item, count)) = self.symbols[at as usize].single() {
-                self.take_out(item, count)?;
+                self.remove_item(item, count)?;
             }
         }
         Ok(())
@@ -143,16 +143,16 @@ impl Difference {
     }
 
     /// Records a decoded item, and removes it from all symbols.
-    fn take_out(&mut self, item: Item, count: u8) -> Result<(), Undecodable> {
+    fn remove_item(&mut self, item: Item, count: u8) -> Result<(), Undecodable> {
         // Each symbol yields at most one item. A false item is decoded twice, the second time with the opposite sign.
         // Damaged symbols could add and remove the same item forever.
         if self.found.len() >= 2 * self.symbols.len() {
             return Err(Undecodable::Damaged);
         }
         let summand = item.summand();
-        self.unfound = match count {
-            1 => self.unfound.wrapping_sub(summand),
-            _ => self.unfound.wrapping_add(summand),
+        self.undecoded = match count {
+            1 => self.undecoded.wrapping_sub(summand),
+            _ => self.undecoded.wrapping_add(summand),
         };
         let mut places = item.places();
         while places.at < self.symbols() {
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_bounded_as_the_limits_say() {
+    fn decoder_memory_stays_within_the_documented_limit() {
         let symbol = size_of::<Symbol>() + size_of::<bool>() + size_of::<u32>();
         let item = size_of::<DecodedItem>() + size_of::<Reverse<(u32, u32)>>();
         let bytes = SKETCH_SYMBOLS_MAX as usize * (symbol + 2 * item);
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looked_like_an_item_is_taken_back() {
+    fn decoder_cancels_a_falsely_decoded_item() {
         let item = |row: u8| Secret::new([1; 16]).row(&[row]).item(&[]);
         let mut theirs = Symbols::new(0..200);
         (0..20).for_each(|row| theirs.add(item(row)));
         for (wrong, count) in [(100, 1), (101, u8::MAX), (7, 1)] {
             let mut difference = Difference::new();
             assert_eq!(difference.receive(&theirs.part(0..9)), Ok(None));
-            difference.take_out(item(wrong), count).unwrap();
+            difference.remove_item(item(wrong), count).unwrap();
             let found = difference.receive(&theirs.part(9..200)).unwrap();
             let mut all: Vec<Item> = (0..20).map(item).collect();
             all.sort_unstable();

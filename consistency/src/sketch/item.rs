@@ -222,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_hash_is_the_one_of_the_standard_library(first in any::<u64>(), bytes in proptest::collection::vec(any::<u8>(), 0..70)) {
+        fn hash_matches_the_siphash_of_the_standard_library(first in any::<u64>(), bytes in proptest::collection::vec(any::<u8>(), 0..70)) {
             // SipHash-1-3 with a key of zeros.
             let mut hasher = DefaultHasher::new();
             hasher.write(&[&first.to_le_bytes()[..], &bytes].concat());
@@ -230,7 +230,7 @@ mod tests {
         }
 
         #[test]
-        fn places_rise_from_the_first_symbol(bits in any::<u64>()) {
+        fn symbol_indexes_start_at_zero_and_increase(bits in any::<u64>()) {
             let mut places = Item::named(bits.into()).places();
             prop_assert_eq!(places.at, 0);
             while places.at < SKETCH_SYMBOLS_MAX {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_not_shown() {
+    fn secret_is_hidden_in_debug_output() {
         assert_eq!(format!("{:?}", Secret(1, 2)), "Secret");
     }
 }

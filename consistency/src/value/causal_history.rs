@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_follows_all_that_it_was_made_over_and_nothing_else() {
+    fn write_follows_exactly_the_writes_that_it_replaced() {
         let (a, b, c) = (stamp(1, 0, 10), stamp(2, 0, 20), stamp(1, 0, 30));
         let first = write(a, None);
         let second = write(b, Some(&first));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_continues_those_of_its_node_until_another_one_comes_between() {
+    fn write_continues_its_nodes_writes_until_another_writer_intervenes() {
         let first = write(stamp(1, 0, 10), None);
         let second = write(stamp(1, 0, 20), Some(&first));
         let third = write(stamp(1, 0, 30), Some(&second));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_writes_are_followed_by_whoever_counts_them() {
+    fn write_follows_the_strong_writes_that_its_version_includes() {
         let eventual = stamp(1, 0, 10);
         let strong = stamp(1, 1, 0);
         // The same node made both writes, but the strong write may not have seen the eventual write.
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_in_its_one_form_only() {
+    fn causal_history_decodes_only_from_its_canonical_encoding() {
         let state = write(stamp(3, 0, 30), Some(&write(stamp(2, 0, 20), None)));
         assert_eq!(State::from_record(&state.to_record()), Ok(state));
         let read = |pairs: &[(u64, u64)]| {

@@ -73,8 +73,9 @@ impl Element {
             expiries,
         } = self;
         // The dots of the target cluster's synthetic origin become strong versions again.
-        let come_home = |clock: &mut VClock<Origin>| clock.dots.remove(&ours).unwrap_or(0) as u32;
-        let (added, removed_here) = (come_home(&mut adds), come_home(&mut removed));
+        let take_own_version =
+            |clock: &mut VClock<Origin>| clock.dots.remove(&ours).unwrap_or(0) as u32;
+        let (added, removed_here) = (take_own_version(&mut adds), take_own_version(&mut removed));
         raise(
             &mut adds,
             theirs,
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_totals_of_two_clusters_add_up_and_those_of_one_do_not() {
+    fn strong_totals_add_up_across_clusters_but_merge_within_a_cluster() {
         let there = State::Counter(Counter::of(Actor::Strong, (3, 1)));
         let once = merged(there, &counter(5).moved(HOME, AWAY));
         assert_eq!(once.total(), Ok(5 + 2 + 2));
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_of_another_cluster_does_not_hide_an_add_to_come() {
+    fn removal_from_another_cluster_does_not_cancel_a_future_add() {
         let mut removed = Element::strongly_added((8, ballot(1), 0));
         removed.merge(&removed.remove_observed());
         assert!(!removed.is_live());
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strong_add_can_be_removed_where_it_was_moved_to() {
+    fn strong_add_can_be_removed_in_the_target_cluster() {
         let add = State::Element(Element::strongly_added((4, ballot(1), 0)));
         let moved = add.clone().moved(HOME, AWAY);
         assert!(moved.present());

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_add_is_some_bytes_and_the_whole_is_bounded() {
+    fn add_encodes_in_a_few_bytes_and_the_full_state_is_bounded() {
         let length = |counted: &Distinct| {
             let mut out = Encoder::default();
             out.put(counted);

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_move_and_are_all_that_is_left() {
+    fn shares_can_be_transferred_and_sum_to_the_remaining_amount() {
         let (one, other) = (origin(1, 7), origin(2, 7));
         let is = |node: u16| move |it: NodeId| it == NodeId(node);
         let mut quota = Quota::default();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_may_be_known_before_what_was_added() {
+    fn quota_is_zero_if_a_decrement_arrives_before_its_increment() {
         let quota = Quota::default().plus(origin(1, 7), -3).unwrap();
         assert_eq!((quota.left(), quota.share(|_| true)), (Ok(0), 0));
         assert_eq!(
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_that_leave_their_range_are_refused() {
+    fn quota_rejects_totals_that_overflow() {
         let quota = Quota::default().plus(origin(1, 7), i64::MAX).unwrap();
         assert_eq!(quota.plus(origin(2, 7), 1), Err(Overflow));
         let gift = quota.giving(origin(1, 7), NodeId(2), u64::MAX).unwrap();

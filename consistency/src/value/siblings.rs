@@ -212,8 +212,8 @@ impl Siblings {
         for (name, value) in &other.values {
             // Only a node that runs on an old disk image can give two values the same ID. Replicas still converge on
             // the greater value.
-            let is_news = self.values.get(name).is_none_or(|mine| mine < value);
-            if self.replaced.get(&name.0) < name.1 && is_news {
+            let is_new = self.values.get(name).is_none_or(|mine| mine < value);
+            if self.replaced.get(&name.0) < name.1 && is_new {
                 self.values.insert(*name, value.clone());
                 added = true;
             }

@@ -103,7 +103,7 @@ fn a_request_id_below_the_watermark_is_unknown_and_not_applied() {
 }
 
 #[test]
-fn a_condition_finds_nothing_from_the_values_end_on() {
+fn condition_treats_an_expired_value_as_absent() {
     let at = |ms| Place {
         hlc: Hlc::from_ms(ms),
         ..place(ms, ValueType::Register)
@@ -136,7 +136,7 @@ fn a_condition_finds_nothing_from_the_values_end_on() {
 }
 
 #[test]
-fn a_group_proposed_again_takes_effect_once() {
+fn batch_that_is_proposed_again_takes_effect_once() {
     let mut value = StrongValue::default();
     let group = [put("one"), put("two")];
     let place = place(5, ValueType::Register);
@@ -155,7 +155,7 @@ fn a_group_proposed_again_takes_effect_once() {
 }
 
 #[test]
-fn a_group_that_comes_after_its_proposers_next_one_is_not_applied() {
+fn abandoned_batch_is_not_applied_after_its_successor() {
     let mut value = StrongValue::default();
     let at = |n| Place {
         ballot: Ballot {
@@ -174,7 +174,7 @@ fn a_group_that_comes_after_its_proposers_next_one_is_not_applied() {
 }
 
 #[test]
-fn groups_under_way_together_take_effect_once_in_any_order() {
+fn concurrent_batches_take_effect_once_in_any_order() {
     let mut value = StrongValue::default();
     let place = place(9, ValueType::Counter);
     let group = |number, oldest| Batch {
@@ -271,7 +271,7 @@ fn an_old_batch_is_applied_if_it_cannot_have_been_evicted() {
 }
 
 #[test]
-fn groups_under_one_ballot_have_their_own_tie_breakers() {
+fn batches_under_one_ballot_have_their_own_tie_breakers() {
     let mut value = StrongValue::default();
     let place = place(4, ValueType::Set);
     let add = [operation(Action::AddElement, None)];
@@ -287,7 +287,7 @@ fn groups_under_one_ballot_have_their_own_tie_breakers() {
 }
 
 #[test]
-fn operations_of_a_group_have_their_own_versions_and_outcomes() {
+fn operations_of_a_batch_have_their_own_versions_and_outcomes() {
     let mut value = StrongValue::default();
     let swap = |from: &str, to: &str| {
         let expect = Expect::Value(Bytes::copy_from_slice(from.as_bytes()));
@@ -360,7 +360,7 @@ fn strong_counter_delete_and_a_concurrent_eventual_delete_cancel_an_increment_on
 }
 
 #[test]
-fn a_strong_remove_takes_away_what_it_saw_and_no_more() {
+fn strong_remove_cancels_only_the_observed_adds() {
     let mut value = StrongValue::default();
     let add = |seq| {
         State::Element(Element::added(Dot {
