@@ -87,17 +87,17 @@ impl Cli {
     }
 }
 
-/// What stands behind an option that takes a value is its value, also when it begins with a dash, as getopt(3) has it. So is a negative
-/// number where an argument is due; other arguments that begin with a dash stand behind `--`.
+/// Lets option values start with a dash, as getopt(3) does. A negative number is also accepted as a positional argument. Other
+/// positional arguments that start with a dash must follow `--`.
 fn with_dashes(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|arg| match arg.get_env().and_then(std::env::var_os) {
-        // Whoever can not take a variable away empties it.
+        // An empty variable counts as unset, because some environments cannot remove a variable.
         Some(value) if value.to_string_lossy().trim().is_empty() => arg.env(Resettable::Reset),
         _ => arg,
     });
     let command = command.mut_args(|arg| match (arg.is_positional(), arg.get_action()) {
         (true, _) => arg.allow_negative_numbers(true),
-        // What follows a flag that may stand alone is the next flag.
+        // After an option whose value is optional, a word that starts with a dash is the next option.
         _ if arg.get_num_args().is_some_and(|it| it.min_values() == 0) => arg,
         (false, action) if action.takes_values() => arg.allow_hyphen_values(true),
         _ => arg,
@@ -311,7 +311,7 @@ Examples:
 }
 
 impl Command {
-    /// The output format that was asked for.
+    /// The requested output format.
     pub(crate) fn format(&self) -> Option<Format> {
         match self {
             Command::Kv { options, .. } => options.printing.format,
@@ -349,7 +349,7 @@ impl Command {
         }
     }
 
-    /// Whom it asks, if it asks nodes.
+    /// The connection options, if the command contacts nodes.
     pub(crate) fn reach(&mut self) -> Option<&mut ConnectionOptions> {
         match self {
             Command::Kv { options, .. } => Some(&mut options.reach),
@@ -393,12 +393,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definitions_are_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_value_may_begin_with_a_dash_wherever_one_is_taken() {
+    fn option_values_may_start_with_a_dash() {
         let read = |line: &str| {
             let line = line.split(' ').map(ToOwned::to_owned);
             Cli::read_from(line.collect::<Vec<String>>())
@@ -425,7 +425,7 @@ mod tests {
         ] {
             assert!(shown(line).contains(part), "{line}: {}", shown(line));
         }
-        // A mistyped option is no key, and what is no value says so itself.
+        // A mistyped option is not taken for a key, and an invalid value gets its own error.
         for (line, part) in [
             ("hansa kv get p k --lvel", "unexpected argument '--lvel'"),
             (
@@ -442,7 +442,7 @@ mod tests {
         }
     }
 
-    /// What `--help` says of a command and of all below it.
+    /// Appends the `--help` text of a command and of all its subcommands.
     fn help(command: &mut clap::Command, path: &str, text: &mut String) {
         let shown = command.clone().bin_name(path).term_width(100);
         let shown = shown.mut_args(|it| it.hide_env_values(true));
@@ -454,9 +454,9 @@ mod tests {
         }
     }
 
-    /// HANSA_REWRITE=1 renews the file: read then what it says.
+    /// Set `HANSA_REWRITE=1` to regenerate the file, then review the difference.
     #[test]
-    fn every_help_is_as_it_was_read_last() {
+    fn help_text_matches_the_snapshot() {
         let mut command = groups::with_grouped_help(Cli::command());
         let mut text = String::new();
         command.build();

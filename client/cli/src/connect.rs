@@ -43,17 +43,17 @@ use tokio::time::{Instant, sleep};
 use self::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 
-/// Request numbers left out in the stored session while a command runs: if it is killed, none of the
-/// numbers it used is used again. A session has 2^32 of them.
+/// The request numbers that the stored session skips while a command runs. If the command is killed, none of the numbers that it
+/// used is reused. A session has 2^32 numbers.
 const WRITES_AHEAD: u32 = 1 << 20;
 
-/// How often nodes are asked again until their answer will do: they tell nobody when it does.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+/// The polling interval of [`ask_until`].
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// As much of a session's file as is read, in bytes; an exported session has at most 264.
+/// The maximum number of bytes to read from a session file. An exported session has at most 264.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// An endpoint as given: its region if named, and its address with a scheme.
+/// Splits an endpoint into its optional region and its URL.
 pub(crate) fn endpoint(text: &str) -> (Option<String>, String) {
     with_scheme(false, text)
 }
@@ -66,7 +66,7 @@ fn with_scheme(has_certs: bool, text: &str) -> (Option<String>, String) {
     (region, url_of(address, has_certs))
 }
 
-/// An address with a scheme: where it has none, that for TLS if there are certificates.
+/// Adds a scheme to an address that has none: `https` if there are certificates, and `http` otherwise.
 pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
     match (address.contains("://"), has_certs) {
         (true, _) => address.to_owned(),
@@ -76,8 +76,8 @@ pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
 }
 
 impl ConnectionOptions {
-    /// Whom these commands believe, and who they say they are: the user that is named, else `root`, else the node beside which they
-    /// run, of whose certificates the folder has some. Beside a token none is shown.
+    /// The trusted CA and the certificate to present. The certificate is that of the named user, or else the first that exists of
+    /// `root` and the node in `HANSA_NODE`. No certificate is presented if there is a token.
     pub(crate) fn credentials(&self) -> Option<Certs> {
         let certs = Certs::new(self.certs.as_ref()?);
         Some(match self.certificate_name() {
@@ -113,12 +113,12 @@ impl ConnectionOptions {
         checked.map_err(|error| Failure::local(format!("{error}. No request was sent")))
     }
 
-    /// As [`endpoint`]. With certificates an address speaks TLS unless it says otherwise.
+    /// Like [`endpoint`], but an address without a scheme uses TLS if there are certificates.
     pub(crate) fn endpoint(&self, text: &str) -> (Option<String>, String) {
         with_scheme(self.certs.is_some(), text)
     }
 
-    /// Connects to what one node says of itself.
+    /// Connects to a node's admin service.
     pub(crate) async fn admin(&self, url: &str) -> Result<Admin, Error> {
         Admin::connect_as(
             url,
@@ -130,10 +130,10 @@ impl ConnectionOptions {
     }
 }
 
-/// What one endpoint answered.
+/// An endpoint's URL, and its reply or error.
 pub(crate) type EndpointReply<T> = (String, Result<T, Error>);
 
-/// Asks all endpoints at once; their answers in the order in which they were named.
+/// Queries all endpoints concurrently. The replies are in the order of the endpoints.
 pub(crate) async fn ask_all<T, F>(
     reach: &ConnectionOptions,
     ask: impl Fn(Admin) -> F + Clone + Send + 'static,
@@ -159,7 +159,7 @@ where
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-/// How all endpoints see themselves and their peers.
+/// Fetches the status of every endpoint.
 pub(crate) async fn ask_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply<StatusReply>> {
     ask_all(reach, |admin| async move { admin.status().await }).await
 }
@@ -175,10 +175,10 @@ pub(crate) fn cluster_health(replies: &[EndpointReply<StatusReply>], stale: Dura
     Health::of(&replies.iter().map(answer).collect::<Vec<_>>(), stale)
 }
 
-/// What those said that answered.
+/// Returns the successful replies.
 ///
 /// # Errors
-/// Why the last one did not, when none did.
+/// The last error, if no endpoint responded.
 pub(crate) fn answered<T>(answers: Vec<EndpointReply<T>>) -> Result<Vec<T>, Failure> {
     let (mut said, mut last) = (Vec::new(), None);
     for (_, answer) in answers {
@@ -193,10 +193,10 @@ pub(crate) fn answered<T>(answers: Vec<EndpointReply<T>>) -> Result<Vec<T>, Fail
     }
 }
 
-/// Asks until an answer will do, or the time is over: the last one then.
+/// Polls until a reply is acceptable or the time is up, and returns the last reply.
 pub(crate) async fn ask_until<T, F>(
     within: Duration,
-    will_do: impl Fn(&T) -> bool,
+    is_acceptable: impl Fn(&T) -> bool,
     ask: impl Fn() -> F,
 ) -> T
 where
@@ -205,14 +205,14 @@ where
     let give_up = Instant::now() + within;
     loop {
         let answer = ask().await;
-        if will_do(&answer) || Instant::now() >= give_up {
+        if is_acceptable(&answer) || Instant::now() >= give_up {
             return answer;
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A client with a home region, in which it may have to stay.
+/// Creates a client with an optional home region. With `stay`, the client does not fail over to other regions.
 pub(crate) async fn client_in(
     reach: &ConnectionOptions,
     region: Option<&str>,
@@ -228,13 +228,13 @@ pub(crate) async fn client_in(
     Ok(builder.build().await?)
 }
 
-/// An endpoint that gave no answer, as JSON.
+/// The JSON for an endpoint that did not respond.
 pub(crate) fn unanswered(url: &str, error: &Error) -> Json {
     let error = json!({"reason": error.reason(), "message": error.message()});
     json!({"endpoint": url, "reachable": false, "error": error})
 }
 
-/// The beginning of a client that asks these nodes.
+/// A client builder that is configured with these connection options.
 pub(crate) fn builder(reach: &ConnectionOptions) -> Builder {
     let time = reach.patience.timeout;
     let builder = Client::builder()
@@ -252,8 +252,7 @@ pub(crate) fn builder(reach: &ConnectionOptions) -> Builder {
     })
 }
 
-/// A session that lives in a file. The file is locked as long as this exists, so that two commands
-/// never go on with the same session at once.
+/// A session that is stored in a file. The file is locked until this is dropped, so that two commands never use the same session at once.
 pub(crate) struct StoredSession {
     pub(crate) session: Session,
     file: File,
@@ -261,12 +260,12 @@ pub(crate) struct StoredSession {
 }
 
 impl StoredSession {
-    /// Goes on with the session in the file, or begins one if the file is missing.
+    /// Resumes the session in the file, or starts a new session if the file is missing.
     pub(crate) async fn open(client: &Client, path: &Path) -> Result<StoredSession, Failure> {
         let name = path.display().to_string();
         let failed = |error: io::Error| Failure::local(format!("session {name}: {error}"));
         let mut options = OpenOptions::new();
-        // Nobody else may act as this session.
+        // Only the file's owner may use the session.
         options.read(true).write(true).mode(0o600);
         let (file, is_new) = match options.clone().create_new(true).open(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -284,7 +283,7 @@ impl StoredSession {
         head.read_to_end(&mut bytes).map_err(failed)?;
         let session = match is_new {
             true => client.session(),
-            // Bytes that are no text are no session either: the SDK says so.
+            // The SDK rejects invalid UTF-8 like any other invalid session.
             false => client
                 .resume(&String::from_utf8_lossy(&bytes))
                 .map_err(|error| Failure::Call(error, format!("session {name}")))?,
@@ -296,7 +295,7 @@ impl StoredSession {
         };
         if let Err(unstored) = stored.store_ahead().await {
             if is_new {
-                // An empty file would be refused the next time. If it stays, that says what to do.
+                // The next command would reject an empty file. If the removal fails, that command's error explains what to do.
                 let _ = std::fs::remove_file(path);
             }
             return Err(unstored);
@@ -304,14 +303,14 @@ impl StoredSession {
         Ok(stored)
     }
 
-    /// Stores the session as if it had made many more writes.
+    /// Stores the session with [`WRITES_AHEAD`] request numbers reserved.
     pub(crate) async fn store_ahead(&self) -> Result<(), Failure> {
         let text = self.session.export_ahead(WRITES_AHEAD).await;
         let written = self.write(&text);
         written.map_err(|error| Failure::local(format!("session {}: {error}", self.path)))
     }
 
-    /// Stores the session as it is.
+    /// Stores the session's exact state.
     pub(crate) async fn store(&self) -> Result<(), Failure> {
         let written = self.write(&self.session.export().await);
         written.map_err(|error| {
@@ -323,8 +322,8 @@ impl StoredSession {
         })
     }
 
-    /// Over the old text, then cut to length: a killed command leaves one of the two, or a text whose
-    /// check does not hold, and never an empty file.
+    /// Overwrites the file, then truncates it. A killed command leaves the old text, the new text, or a text with an invalid
+    /// checksum, but never an empty file.
     fn write(&self, text: &str) -> io::Result<()> {
         let line = format!("{text}\n");
         self.file.write_all_at(line.as_bytes(), 0)?;
@@ -337,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_may_name_a_region_and_leave_the_scheme_out() {
+    fn endpoints_may_name_a_region_and_omit_the_scheme() {
         let url = "http://127.0.0.1:1".to_owned();
         assert_eq!(endpoint("127.0.0.1:1"), (None, url.clone()));
         assert_eq!(

@@ -59,7 +59,7 @@ use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output;
 
-/// Durable puts take up to a fifth less processor time with it than with the system's (`docs/internals/benchmarks.md`).
+/// Durable puts use up to a fifth less CPU time with jemalloc than with the system allocator (`docs/internals/benchmarks.md`).
 #[cfg(all(feature = "jemalloc", target_arch = "x86_64"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -141,7 +141,7 @@ fn is_offline(command: &Command) -> bool {
 async fn dispatch(command: Command) -> Result<Code, Failure> {
     match command {
         Command::Serve(args) => serve::run(args).await,
-        // A large future: it holds the whole demo.
+        // Box this future, because it holds the whole demo and is large.
         Command::Demo(args) => Box::pin(demo::run(args)).await,
         Command::Wan(args) => wan::run(args).await,
         Command::Kv { options, command } => kv::run(&options, command).await,
@@ -204,7 +204,7 @@ async fn dispatch(command: Command) -> Result<Code, Failure> {
     }
 }
 
-/// Writes a page for every command into a folder.
+/// Writes a man page for every command into a directory.
 fn manual(folder: &Path) -> Result<Code, Failure> {
     let written = clap_mangen::generate_to(Cli::command(), folder);
     let place = folder.display();

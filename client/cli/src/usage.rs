@@ -18,7 +18,7 @@ use crate::commands::observe::check::{self, CheckFormat};
 use crate::terminal::exit::Failure;
 use crate::terminal::output::{Format, Output};
 
-/// Ends with help or version and code 0, or says what is wrong with the command line and ends with 2, of `check` with 3.
+/// Prints the help or version text and exits with code 0, or prints the usage error and exits with code 2 (3 for `check`).
 pub(crate) fn end(error: &clap::Error) -> ExitCode {
     if let Some(format) = checks(env::args_os().skip(1)).filter(|_| error.use_stderr()) {
         let code = check::unchecked(format, &Failure::local(plain(error)));
@@ -39,7 +39,7 @@ pub(crate) fn end(error: &clap::Error) -> ExitCode {
             _ if error.use_stderr() && json(env::args_os()).is_some() => {
                 Failure::local(plain(error))
             }
-            // Coloured, with the usage and near misses.
+            // clap prints the error in color, with the usage and similar commands.
             _ => error.exit(),
         },
     };
@@ -47,13 +47,13 @@ pub(crate) fn end(error: &clap::Error) -> ExitCode {
     ExitCode::from(failure.code() as u8)
 }
 
-/// As a rule a command, and the word that is none stands behind it.
+/// The first argument. It is usually the parent command of the unknown word.
 fn first_argument() -> String {
     let first = env::args_os().nth(1).unwrap_or_default();
     first.to_string_lossy().into_owned()
 }
 
-/// Clap's words in one line, without its usage.
+/// clap's error message on one line, without the usage.
 fn plain(error: &clap::Error) -> String {
     let text = error.to_string();
     let told = text.split("\n\nUsage:").next().unwrap_or_default();
@@ -62,7 +62,7 @@ fn plain(error: &clap::Error) -> String {
     told.strip_prefix("error: ").unwrap_or(&told).to_owned()
 }
 
-/// What a command line gives an option, beside its name or behind `=`.
+/// The values of an option in a command line, in the form `NAME VALUE` or `NAME=VALUE`.
 fn given<'a>(arguments: &'a [String], name: &'a str) -> impl Iterator<Item = &'a str> {
     let beside = arguments.windows(2).filter(move |pair| pair[0] == name);
     let beside = beside.map(|pair| pair[1].as_str());
@@ -72,12 +72,12 @@ fn given<'a>(arguments: &'a [String], name: &'a str) -> impl Iterator<Item = &'a
     beside.chain(inside)
 }
 
-/// What a command line that could not be read asks `check` to print, if it is one of `check`.
+/// If an invalid command line is for `hansa check`, returns the output format that it requests.
 fn checks(arguments: impl Iterator<Item = OsString>) -> Option<CheckFormat> {
     let arguments: Vec<String> = arguments
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
-    // People put options before the command, too.
+    // Options may also precede the command.
     let hansa = Cli::command();
     let command = arguments
         .iter()
@@ -87,7 +87,7 @@ fn checks(arguments: impl Iterator<Item = OsString>) -> Option<CheckFormat> {
     (command == "check").then(|| format.unwrap_or(CheckFormat::Nagios))
 }
 
-/// The JSON format a command line asks for that could not be read.
+/// The JSON format that an invalid command line requests, if any.
 fn json(arguments: impl Iterator<Item = OsString>) -> Option<Format> {
     let arguments: Vec<String> = arguments
         .map(|argument| argument.to_string_lossy().into_owned())
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_check_is_told_in_the_format_it_asks_for() {
+    fn an_invalid_check_command_is_reported_in_the_requested_format() {
         let found = |line: &str| checks(line.split(' ').map(OsString::from));
         assert_eq!(found("check --stael 1h"), Some(CheckFormat::Nagios));
         let prometheus = Some(CheckFormat::Prometheus);

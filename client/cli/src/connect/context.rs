@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::word;
 
@@ -78,7 +78,7 @@ Example:
     },
 }
 
-/// `[REGION=]http://HOST:PORT`, or without the scheme.
+/// Validates an address of the form `[REGION=]http://HOST:PORT`. The scheme is optional.
 fn address(text: &str) -> Result<String, String> {
     let text = text.trim();
     let url = text.split_once('=').map_or(text, |(_, url)| url.trim());
@@ -100,43 +100,43 @@ fn address(text: &str) -> Result<String, String> {
         .ok_or_else(|| advice.to_owned())
 }
 
-/// What the file holds.
+/// The contents of the contexts file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Contexts {
-    /// The one that counts when a command names none.
+    /// The context to use when a command does not name one.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<String>,
     #[serde(default)]
     contexts: BTreeMap<String, Context>,
 }
 
-/// One cluster, as seen from here.
+/// The connection settings for one cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
-    /// As `--endpoint` has them.
+    /// The values of `--endpoint`.
     endpoints: Vec<String>,
-    /// As `--region`.
+    /// The value of `--region`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) region: Option<String>,
-    /// As `--certs`. A path, so that no secret is kept here.
+    /// The value of `--certs`. Only the path is stored, so the contexts file contains no secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     certs: Option<PathBuf>,
-    /// As `--user`.
+    /// The value of `--user`.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
 }
 
-/// Fills in whom to ask, and what to show, where the command does not say it. Returns the context, if one counts.
+/// Fills in the endpoints and credentials that the command line omits. Returns the context in use, if any.
 pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
-    let context = whom(reach)?;
+    let context = select_endpoints(reach)?;
     reach.token = variable("HANSA_TOKEN").filter(|_| reach.user.is_none());
     if reach.certs.is_none() {
-        // A context has its own certificates, or none.
+        // A context never inherits certificates from the environment.
         let (certs, user) = match &context {
             Some(context) => (context.certs.clone(), context.user.clone()),
-            // As a node has it: `off` is none.
+            // As in a node's settings, `off` means no certificates.
             None => (
                 variable("HANSA_CERTS")
                     .filter(|it| it != "off")
@@ -154,7 +154,7 @@ pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, F
     Ok(context)
 }
 
-/// Where nobody is named, a file `token` beside the certificates says who asks.
+/// If neither a user nor a token is set, reads the token from the file `token` in the certificate directory.
 pub(crate) fn find_token(reach: &mut ConnectionOptions) -> Result<(), Failure> {
     let path = reach.certs.as_ref().map(|dir| dir.join("token"));
     if let (Some(path), None, None) = (path.filter(|it| it.exists()), &reach.user, &reach.token) {
@@ -169,15 +169,15 @@ pub(crate) fn find_token(reach: &mut ConnectionOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A variable that says something.
+/// The trimmed value of an environment variable, unless it is empty.
 fn variable(name: &str) -> Option<String> {
     let value = env::var(name).ok()?.trim().to_owned();
     (!value.is_empty()).then_some(value)
 }
 
-/// Fills in where the nodes are: at those of the context that the command names, of HANSA_ENDPOINTS, of the current context, or of a
-/// demo.
-fn whom(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
+/// Fills in the endpoints from the first source that is set: the named context, `HANSA_ENDPOINTS`, the current context, or the
+/// demo's ports.
+fn select_endpoints(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     if !reach.endpoints.is_empty() {
         return Ok(None);
     }
@@ -189,7 +189,7 @@ fn whom(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     }
     let contexts = match place() {
         Some(path) if named.is_some() || path.is_file() => read(&path)?,
-        // A service may have no home, or one that it can not look into.
+        // A service account may have no home directory, or one that it cannot read.
         _ => Contexts::default(),
     };
     let Some(name) = named.or(contexts.current.as_ref()) else {
@@ -201,13 +201,12 @@ fn whom(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     Ok(Some(context))
 }
 
-/// Files and templates leave blanks, line ends and a last comma behind.
+/// Splits a list of endpoints. Ignores the spaces, line breaks and trailing commas that files and templates leave.
 fn split(endpoints: &str) -> Vec<String> {
     let all = endpoints.split([',', '\n']).map(str::trim);
     all.filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
-/// Runs one command.
 pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     let path = place().ok_or_else(|| {
@@ -217,7 +216,7 @@ pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Co
     })?;
     let mut contexts = read(&path)?;
     let done = match command {
-        ContextCommand::List => return told(contexts.print(output), Code::Ok),
+        ContextCommand::List => return code_after_printing(contexts.print(output), Code::Ok),
         ContextCommand::Set {
             name,
             endpoints,
@@ -226,7 +225,7 @@ pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Co
             user,
         } => {
             let done = format!("saved context {name}");
-            // Commands are typed elsewhere, too.
+            // Store an absolute path, because later commands may run in another directory.
             let certs = certs.map(std::path::absolute).transpose();
             let context = Context {
                 endpoints,
@@ -234,7 +233,7 @@ pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Co
                 certs: certs.map_err(|error| failed(&path, error))?,
                 user,
             };
-            // The first one is meant to be used.
+            // The first context becomes the current context.
             contexts.current.get_or_insert_with(|| name.clone());
             contexts.contexts.insert(name, context);
             done
@@ -261,10 +260,10 @@ pub(crate) fn run(printing: OutputOptions, command: ContextCommand) -> Result<Co
         true => output.json(&contexts.shown()),
         false => output.value(format!("{done}\n").as_bytes()),
     };
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
-/// HANSA_CONTEXTS, or where programs of a user keep their settings; see the XDG base directory specification.
+/// The path of the contexts file: `HANSA_CONTEXTS`, or else a file in the user's XDG configuration directory.
 fn place() -> Option<PathBuf> {
     let variable = |name| {
         env::var_os(name)
@@ -290,7 +289,7 @@ fn read(path: &Path) -> Result<Contexts, Failure> {
     }
 }
 
-/// Beside the old file first: a command that is killed leaves one of the two.
+/// Replaces the file atomically, so that a killed command leaves either the old or the new file.
 fn write(path: &Path, contexts: &Contexts) -> Result<(), Failure> {
     let text = toml::to_string(contexts).map_err(|error| failed(path, error))?;
     let beside = path.with_extension("part");

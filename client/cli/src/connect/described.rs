@@ -8,7 +8,7 @@ use hansa_node::settings::{
 
 use crate::terminal::text::span;
 
-/// The file with which a node runs, by what it tells.
+/// Reconstructs a node's topology file from its reply.
 pub(crate) fn described(reply: &TopologyReply) -> TopologySpec {
     let named = |name: &String| Some(name.clone()).filter(|it| !it.is_empty());
     let protection = |it: &KeyspaceInfo| Protection {
@@ -37,7 +37,7 @@ pub(crate) fn described(reply: &TopologyReply) -> TopologySpec {
     spec
 }
 
-/// The nodes that it has, and those that wait to join.
+/// The nodes in the topology, and the nodes that are waiting to join.
 pub(crate) fn fleet(reply: &TopologyReply) -> NodePool {
     let fleet = Fleet {
         running: reply.regions.iter().map(region_settings).collect(),

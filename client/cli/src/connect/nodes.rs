@@ -17,34 +17,34 @@ use super::described::described;
 use super::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 
-/// How often all nodes are asked for the same thing before it is given up.
+/// How many times a request is tried on every node before it fails.
 const ROUNDS_MAX: usize = 4;
 
-/// Pause between two rounds, where nobody says how long it should be.
+/// The pause between two rounds, unless the error specifies one.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The nodes that answered, those of the command line first.
+/// The responding nodes, starting with the endpoints from the command line.
 pub(crate) struct ReachableNodes {
     found: Vec<RespondingNode>,
     /// The regions of the restricted keyspaces.
     homes: BTreeMap<String, Vec<String>>,
 }
 
-/// What each node answered, by name.
+/// Each node's reply, by node name.
 pub(crate) type RepliesByNode<T> = BTreeMap<String, Result<T, Error>>;
 
-/// What they said of their cluster.
+/// The description of a cluster, built from the nodes' replies.
 pub(crate) struct ClusterInfo {
     pub(crate) id: String,
-    /// What each node said that answered.
+    /// The status of each responding node.
     pub(crate) statuses: Vec<StatusReply>,
     pub(crate) regions: Vec<RegionInfo>,
     pub(crate) keyspaces: Vec<KeyspaceInfo>,
-    /// The same as a file says it.
+    /// The topology in the structure of a topology file.
     pub(crate) described: TopologySpec,
     /// The nodes of the topology that did not answer, by name.
     pub(crate) silent: Vec<String>,
-    /// The regions of the endpoints that were named: all that is known of where the command runs.
+    /// The regions of the given endpoints. They are the only evidence of where the command runs.
     pub(crate) near: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct ClusterInfo {
 type RespondingNode = (Admin, StatusReply);
 
 impl ReachableNodes {
-    /// Asks the endpoints, and then the nodes that their topology names besides.
+    /// Connects to the endpoints, and then to the other nodes in their topology.
     pub(crate) async fn find(
         reach: &ConnectionOptions,
     ) -> Result<(ReachableNodes, ClusterInfo), Failure> {
@@ -61,7 +61,7 @@ impl ReachableNodes {
             .iter()
             .map(|text| reach.endpoint(text).1)
             .collect();
-        let (mut found, failed) = greet(reach, urls).await;
+        let (mut found, failed) = connect_all(reach, urls).await;
         let Some((first, status)) = found.first() else {
             return Err(failed.map_or_else(
                 || Failure::local("no endpoint was given; specify one with --endpoint"),
@@ -79,9 +79,9 @@ impl ReachableNodes {
         }
         let near = found.iter().map(|(_, it)| it.region.clone()).collect();
         let others = others(reach, &topology, &found);
-        // Seen from here, an address of the topology may be somebody else's.
+        // From this machine, an address in the topology may lead to a node of another cluster.
         let ours = |(_, status): &RespondingNode| status.cluster_id == id;
-        found.extend(greet(reach, others).await.0.into_iter().filter(ours));
+        found.extend(connect_all(reach, others).await.0.into_iter().filter(ours));
         let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
         let silent = nodes.filter(|node| found.iter().all(|(_, it)| it.node != node.name));
         let cluster = ClusterInfo {
@@ -93,7 +93,7 @@ impl ReachableNodes {
             regions: topology.regions,
             keyspaces: topology.keyspaces,
         };
-        // Those that lack something that others have come last.
+        // Put the nodes that are behind or not voting last.
         let lacks = |status: &StatusReply| {
             let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
             behind || status.standing() != Standing::Voting
@@ -106,12 +106,11 @@ impl ReachableNodes {
         Ok((ReachableNodes { found, homes }, cluster))
     }
 
-    /// All of them.
     pub(crate) fn all(&self) -> Vec<&Admin> {
         self.found.iter().map(|(admin, _)| admin).collect()
     }
 
-    /// Those that may hear of a keyspace's rows.
+    /// The nodes that are allowed to see a keyspace's rows.
     pub(crate) fn within(&self, keyspace: &str) -> Vec<&Admin> {
         let may = |(_, status): &&RespondingNode| {
             self.homes
@@ -125,8 +124,8 @@ impl ReachableNodes {
             .collect()
     }
 
-    /// Something that one of those is to do.
-    pub(crate) fn errand(&self, keyspace: &str) -> Result<FailoverRequest<'_>, Failure> {
+    /// Starts a request that fails over between the nodes that are allowed to see a keyspace's rows.
+    pub(crate) fn failover(&self, keyspace: &str) -> Result<FailoverRequest<'_>, Failure> {
         let nodes = self.within(keyspace);
         match self.homes.get(keyspace).filter(|_| nodes.is_empty()) {
             Some(homes) => Err(Failure::Node(format!(
@@ -142,7 +141,7 @@ impl ReachableNodes {
         }
     }
 
-    /// Asks all nodes of some regions at once.
+    /// Queries all nodes of the selected regions concurrently.
     pub(crate) async fn ask<T, F>(
         &self,
         is_meant: impl Fn(&String) -> bool,
@@ -162,7 +161,7 @@ impl ReachableNodes {
 }
 
 impl ClusterInfo {
-    /// Its topology as nodes work with it.
+    /// The topology in the resolved form that nodes use.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {
             Failure::local(format!(
@@ -171,7 +170,7 @@ impl ClusterInfo {
         })
     }
 
-    /// One of its keyspaces.
+    /// Looks up a keyspace by name.
     pub(crate) fn keyspace(&self, name: &str) -> Result<&KeyspaceInfo, Failure> {
         let unknown = || {
             Failure::local(format!(
@@ -185,7 +184,7 @@ impl ClusterInfo {
             .ok_or_else(unknown)
     }
 
-    /// The nodes of some regions that did not do what they were asked for, and why.
+    /// The nodes of the selected regions that did not respond successfully, each with the reason.
     pub(crate) fn missing<T>(
         &self,
         is_meant: impl Fn(&String) -> bool,
@@ -206,8 +205,8 @@ impl ClusterInfo {
             .collect()
     }
 
-    /// Whether this is the cluster that had this id and these nodes: some node was there before. One that was built anew
-    /// under an old id has none, since a node without its data takes a new incarnation.
+    /// Whether this is the same cluster as the one with this ID and these node incarnations. At least one incarnation must match. A
+    /// cluster that was rebuilt under an old ID has no match, because a node without its data takes a new incarnation.
     pub(crate) fn is(&self, id: &str, nodes: &BTreeMap<String, u32>) -> bool {
         let known = |status: &StatusReply| nodes.get(&status.node) == Some(&status.incarnation);
         self.id == id && self.statuses.iter().any(known)
@@ -221,8 +220,8 @@ impl ClusterInfo {
     }
 }
 
-/// Connects to all of them at once. Those that answer, in order, and the first error.
-async fn greet(
+/// Connects to all URLs concurrently. Returns the responding nodes in order, and the first error.
+async fn connect_all(
     reach: &ConnectionOptions,
     urls: Vec<String>,
 ) -> (Vec<RespondingNode>, Option<Error>) {
@@ -249,7 +248,7 @@ async fn greet(
     (found, failed)
 }
 
-/// The addresses of the topology's nodes that did not answer yet.
+/// The addresses of the topology's nodes that have not responded yet.
 fn others(
     reach: &ConnectionOptions,
     topology: &TopologyReply,
@@ -261,21 +260,21 @@ fn others(
         .collect()
 }
 
-/// Something on its way from node to node until one has done it.
+/// A request that is tried on one node after another until it succeeds.
 pub(crate) struct FailoverRequest<'a> {
     nodes: Vec<&'a Admin>,
     asked: usize,
-    /// The last error that says more than that a node does not hold the data.
+    /// The latest error, preferring any other error over `NOT_HERE`.
     last: Option<Error>,
 }
 
 impl<'a> FailoverRequest<'a> {
-    /// Who is to do it now.
+    /// The node to try next.
     pub(crate) fn node(&self) -> &'a Admin {
         self.nodes[self.asked % self.nodes.len()]
     }
 
-    /// Asks one node after the other until one has done it. That one is the first to be asked for the next thing.
+    /// Tries each node in turn until one succeeds. The next call starts with that node.
     pub(crate) async fn run<T, F>(&mut self, ask: impl Fn(&'a Admin) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -292,7 +291,8 @@ impl<'a> FailoverRequest<'a> {
         }
     }
 
-    /// That one could not. Returns when the next one may be asked; gives the error back when that is of no use.
+    /// Records that the current node failed, and waits until the next node may be tried. Returns an error if it is not retryable or
+    /// no attempts are left.
     pub(crate) async fn failed(&mut self, error: Error) -> Result<(), Error> {
         let passes = matches!(
             error.kind(),

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use crate::terminal::output::OutputOptions;
 use crate::terminal::parse::{duration, word};
 
-/// The ports of `demo`: what is asked when nobody names an endpoint.
+/// The default endpoints, which are the ports of `hansa demo`.
 pub(crate) const ENDPOINTS_DEFAULT: &str = "us-east=127.0.0.1:7101,\
 eu-central=127.0.0.1:7102,ap-northeast=127.0.0.1:7103";
 
@@ -50,14 +50,14 @@ pub(crate) struct ConnectionOptions {
     pub(crate) cluster: Option<String>,
     /// Directory that contains ca.crt and the user's certificate; see `hansa certs` [default: the directory of the
     /// context in use, or HANSA_CERTS if no context is in use]
-    // Filled in by `context::settle`, as the next one.
+    // Filled in by `context::settle`, like `user`.
     #[arg(long, global = true, value_name = "DIR", help_heading = CONNECTION)]
     pub(crate) certs: Option<PathBuf>,
     /// Authenticate with this user's certificate from the --certs directory. Without this option, the first of these
     /// applies: HANSA_TOKEN, the context's user, HANSA_USER, the file `token` in the --certs directory, the user root
     #[arg(long, global = true, value_name = "NAME", value_parser = word, help_heading = CONNECTION)]
     pub(crate) user: Option<String>,
-    // No flag: everybody on the machine can read those.
+    // There is no flag for the token, because every user of the machine can read command lines.
     #[arg(skip)]
     pub(crate) token: Option<String>,
     #[command(flatten)]

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 type Labels = Vec<(String, String)>;
 
-/// All samples of one look at a node.
+/// All samples from one scrape of a node.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Samples(BTreeMap<(String, Labels), f64>);
 
 impl Samples {
-    /// Lines that are no sample are left out.
+    /// Parses a metrics page. Skips lines that are not samples.
     pub(crate) fn parse(text: &str) -> Samples {
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         Samples(samples.filter_map(sample).collect())
     }
 
-    /// What was counted since an earlier look; of gauges, by how much they rose.
+    /// The increase of each series since an earlier scrape.
     pub(crate) fn since(&self, earlier: &Samples) -> Samples {
         let before = |series| earlier.0.get(series).copied().unwrap_or(0.0);
         let each = self.0.iter();
@@ -24,13 +24,13 @@ impl Samples {
         Samples(each.collect())
     }
 
-    /// All of it so many times.
+    /// Multiplies every sample by a factor.
     pub(crate) fn each(mut self, times: f64) -> Samples {
         self.0.values_mut().for_each(|value| *value *= times);
         self
     }
 
-    /// What two nodes counted together.
+    /// Adds the samples of another node.
     pub(crate) fn and(mut self, other: &Samples) -> Samples {
         for (series, value) in &other.0 {
             *self.0.entry(series.clone()).or_default() += value;
@@ -58,12 +58,12 @@ impl Samples {
         Some(values.sum())
     }
 
-    /// The same, and 0 when there is none.
+    /// Like [`Samples::sum`], but returns 0 if there is no such series.
     pub(crate) fn count(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         self.sum(name, labels).unwrap_or(0.0)
     }
 
-    /// The time that this part of what a histogram counted took at most; inside a bucket times are taken to be spread evenly.
+    /// Estimates a quantile of a latency histogram, by linear interpolation within a bucket.
     pub(crate) fn quantile(
         &self,
         part: f64,
@@ -139,7 +139,7 @@ hansa_took_seconds_bucket{le=\"+Inf\",level=\"strong\"} 10
     }
 
     #[test]
-    fn what_is_not_there_is_not_zero() {
+    fn a_missing_series_is_distinct_from_zero() {
         let page = Samples::parse(PAGE);
         assert_eq!(page.sum("hansa_groups_total", &[]), None);
         let other = [("file", "other")];
@@ -148,7 +148,7 @@ hansa_took_seconds_bucket{le=\"+Inf\",level=\"strong\"} 10
     }
 
     #[test]
-    fn quantiles_come_from_buckets_and_of_what_is_new() {
+    fn quantiles_are_interpolated_from_bucket_increases() {
         let page = Samples::parse(PAGE);
         let took = |part| page.quantile(part, "hansa_took_seconds", &[("level", "strong")]);
         let ms = |ms| Some(Duration::from_millis(ms));

@@ -12,29 +12,28 @@ use super::numbers::NumberRanges;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Code {
-    /// Done, found, holds.
+    /// The command succeeded, the row was found, or the condition holds.
     Ok = 0,
     /// Not found, the condition failed, or not a member.
     No = 1,
-    /// The command line, a file, a setting or the output is wrong; nothing was applied.
+    /// The command line, a file or a setting is invalid, or the output failed. Nothing was applied.
     Usage = 2,
-    /// Refused, or stopped by a signal; nothing was applied.
+    /// The request was rejected, or a signal stopped the command. Nothing was applied.
     Refused = 3,
     /// The outcome is unknown; it may have been applied.
     Unknown = 4,
     /// No endpoint could be reached; nothing was sent.
     Unreachable = 5,
-    /// Applied, at least in part; something else failed: the output, the session's file, a line of
-    /// an import.
+    /// The write was applied, at least in part, but something else failed: the output, the session file, or a line of an import.
     Applied = 6,
 }
 
 impl Code {
-    /// Of `check`: as a monitoring plugin warns.
+    /// The WARNING code of a monitoring plugin, used by `check`.
     pub(crate) const WARNING: Code = Code::No;
-    /// Of `check`: as a monitoring plugin says that clients are refused.
+    /// The CRITICAL code of a monitoring plugin, which `check` uses when client requests fail.
     pub(crate) const CRITICAL: Code = Code::Usage;
-    /// Of `check` and `topology drift`: as a monitoring plugin says that it could not find out.
+    /// The UNKNOWN code of a monitoring plugin, used by `check` and `topology drift`.
     pub(crate) const UNCHECKED: Code = Code::Refused;
 }
 
@@ -49,82 +48,82 @@ Exit codes:
   5  no endpoint was reachable; nothing was sent
   6  applied fully or partly, but a later step failed, such as printing or saving the session";
 
-/// What `hansa admin` is doing.
+/// The error context of `hansa admin cut` and `heal`.
 pub(crate) const LINKS: &str = "the demo's links";
 
-/// What `hansa backup create` is doing.
+/// The error context of `hansa backup create`.
 pub(crate) const BACKUP: &str = "the backup";
 
-/// What `hansa backup restore` is doing.
+/// The error context of `hansa backup restore`.
 pub(crate) const RESTORE: &str = "the restore";
 
-/// What was being done when a default level could not be chosen.
+/// The error context of `hansa tune apply`.
 pub(crate) const LEVELS: &str = "the default level";
 
-/// What `hansa topology apply` is doing.
+/// The error context of `hansa topology apply`.
 pub(crate) const TOPOLOGY: &str = "the topology";
 
-/// What `hansa access` is doing.
+/// The error context of `hansa access`.
 pub(crate) const ACCESS: &str = "the access rules";
 
-/// What `hansa erase` is doing.
+/// The error context of `hansa erase`.
 pub(crate) const ERASURE: &str = "the erasure";
 
-/// What `hansa conflicts restore` is doing.
+/// The error context of `hansa conflicts restore`.
 pub(crate) const CONFLICT: &str = "the restore of the losing value";
 
-/// Between a keyspace and its type, in what was being done when a command did not fit.
+/// Separates a keyspace from its type, in the error context of a command that does not apply to that type.
 pub(crate) const OF_TYPE: &str = " of type ";
 
-/// Why a command ends without its result.
+/// The reason why a command failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Something on this side: arguments, files, settings. Nothing was applied.
+    /// A local problem with arguments, files or settings. Nothing was applied.
     Local(String),
-    /// What the SDK said; the second field says what was being done, where that is not plain.
+    /// An error from the SDK. The second field is the *error context*, which names the operation unless that is obvious.
     Call(Error, String),
-    /// A node refused to start or ended by itself.
+    /// A node failed to start, or stopped unexpectedly.
     Node(String),
-    /// Ctrl-C or SIGTERM ended it; the second field says what was being done, where that is not plain.
+    /// Ctrl-C or SIGTERM stopped the command. The second field is the error context.
     Interrupted(Applied, &'static str),
-    /// Whoever reads our output has gone. No failure of ours.
+    /// The reader has closed standard output. This is not reported as an error.
     Hangup,
-    /// Something on this side, after what was asked for had been done.
+    /// A local problem that occurred after the request had been applied.
     Afterwards(String),
-    /// An import that stopped.
+    /// An import that stopped early.
     Import(Box<Stopped>),
-    /// As this says; a part of what was asked for had been done before.
+    /// A failure that occurred after part of the request had been applied.
     Partly(Box<Failure>),
-    /// As the first says; besides, the session's file could not be stored.
+    /// A failure, and an additional error from storing the session file.
     Unstored(Box<Failure>, String),
 }
 
-/// What became of the lines of an import that stopped.
+/// The outcomes of the lines of an import that stopped early.
 #[derive(Debug)]
 pub(crate) struct Stopped {
-    /// The worst that happened to a line.
+    /// The most severe failure of any line.
     pub(crate) worst: Failure,
-    /// What the numbers count: lines, or entries of an array.
+    /// The unit of the numbers: lines, or entries of an array.
     pub(crate) unit: &'static str,
     /// How many lines were applied.
     pub(crate) applied: u64,
-    /// The lines that were not applied. No more than were under way at once, as many that waited for them, and one.
+    /// The lines that were not applied. There are at most twice as many as the concurrency limit, plus one.
     pub(crate) failed: Vec<u64>,
-    /// The lines that may have been applied, each with what `--request-id` repeats it by, if it has a request id. No more than
-    /// were under way at once.
+    /// The lines that may have been applied, each with its value for `--request-id` if it has one. There are at most as many as the
+    /// concurrency limit.
     pub(crate) maybe: BTreeMap<u64, Option<String>>,
-    /// The last line that was looked at: every line up to it that is not named was applied.
+    /// The last line that was read. Every line up to it was applied, unless it is in `failed` or `maybe`.
     pub(crate) last: u64,
 }
 
 impl Stopped {
-    /// What `--request-id` repeats lines by that may have been applied.
+    /// The lines that may have been applied and can be retried, each with its value for `--request-id`.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = (&u64, &String)> {
         let lines = self.maybe.iter();
         lines.filter_map(|(line, id)| Some((line, id.as_ref()?)))
     }
 
-    /// What is still to be imported, besides lines that may have been applied.
+    /// The lines that remain to be imported, excluding those that may have been applied.
     pub(crate) fn rest(&self) -> NumberRanges {
         NumberRanges::and_all_from(&self.failed, self.last + 1)
     }
@@ -135,7 +134,7 @@ impl Failure {
         Failure::Local(message.into())
     }
 
-    /// The same failure of this side, when what was asked for had been done before it.
+    /// Marks a local failure as having occurred after the request was applied.
     pub(crate) fn afterwards(self) -> Failure {
         match self {
             Failure::Local(message) => Failure::Afterwards(message),
@@ -143,7 +142,7 @@ impl Failure {
         }
     }
 
-    /// The failure itself, without what surrounds it.
+    /// The underlying failure, without its wrappers.
     pub(crate) fn cause(&self) -> &Failure {
         match self {
             Failure::Import(stopped) => stopped.worst.cause(),
@@ -152,7 +151,7 @@ impl Failure {
         }
     }
 
-    /// The lines, if it is an import's.
+    /// The outcomes of the lines, if this is the failure of an import.
     pub(crate) fn stopped(&self) -> Option<&Stopped> {
         match self {
             Failure::Import(stopped) => Some(stopped),
@@ -161,7 +160,7 @@ impl Failure {
         }
     }
 
-    /// What the cluster was left with: `no`, `maybe`, `partly` or `yes`.
+    /// Whether the request was applied: `no`, `maybe`, `partly` or `yes`.
     pub(crate) fn applied(&self) -> &'static str {
         match self {
             Failure::Local(_) | Failure::Node(_) | Failure::Hangup => "no",
@@ -196,7 +195,7 @@ impl Failure {
                 (Applied::Maybe, _) => Code::Unknown,
                 (_, ErrorKind::Conflict) => Code::No,
                 (_, ErrorKind::Unreachable) => Code::Unreachable,
-                // Refused by the SDK itself: no node has seen it.
+                // The SDK rejected the request before sending it.
                 (_, ErrorKind::Invalid) if error.endpoint().is_empty() => Code::Usage,
                 (_, ErrorKind::Invalid) if error.reason() == "WRONG_ENDPOINT" => Code::Usage,
                 _ => Code::Refused,
@@ -204,7 +203,7 @@ impl Failure {
         }
     }
 
-    /// The one that says more about the data: the second only if it is worse.
+    /// Returns the more severe of two failures, or `self` if they are equally severe.
     pub(crate) fn or_worse(self, other: Failure) -> Failure {
         let rank = |failure: &Failure| match failure.code() {
             Code::Unknown => 3,
@@ -220,9 +219,11 @@ impl Failure {
     }
 }
 
-/// The code of a command whose answer was printed: it is told by the code, too, when the reader of
-/// the output has gone.
-pub(crate) fn told(printed: Result<(), Failure>, code: Code) -> Result<Code, Failure> {
+/// Returns `code` unless printing failed. A closed output is not a failure, because the exit code still reports the result.
+pub(crate) fn code_after_printing(
+    printed: Result<(), Failure>,
+    code: Code,
+) -> Result<Code, Failure> {
     match printed {
         Ok(()) | Err(Failure::Hangup) => Ok(code),
         Err(failure) => Err(failure),
@@ -274,7 +275,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Of our own output: the only stream without a name of its own.
+/// Converts an error on standard output. Errors on files are converted elsewhere, with the file's name.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {

@@ -7,8 +7,8 @@ use hansa_client::{Applied, Error, ErrorKind};
 
 use super::exit::{ACCESS, BACKUP, CONFLICT, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, TOPOLOGY};
 
-/// How this program is called here: `hansa` when that is what a shell finds, the form with cargo in
-/// the repository it was built in, else the path it was called by.
+/// The command that runs this program: `hansa` if the shell finds it, a `cargo run` command inside the repository where it was
+/// built, and otherwise the path that it was started with.
 pub(crate) fn invocation() -> String {
     let found = env::var_os("PATH").and_then(|path| {
         let mut folders = env::split_paths(&path);
@@ -26,13 +26,13 @@ pub(crate) fn invocation() -> String {
             false => "cargo run --release --".to_owned(),
         };
     }
-    // A name without a folder was found by other means than our PATH.
+    // A name without a directory was not resolved through this process's PATH, so it may not work again.
     let called = env::args_os().next().map(PathBuf::from);
     let called = called.filter(|path| path.components().nth(1).is_some());
     quoted(&called.unwrap_or(ours).to_string_lossy())
 }
 
-/// The repository in whose `target/` the program is. Outside of it cargo can not run it.
+/// The repository whose `target/` contains the program. Cargo can run the program only inside that repository.
 fn repository(program: &Path) -> Option<&Path> {
     let mut targets = program.ancestors().filter(|path| path.ends_with("target"));
     targets.find_map(|target| {
@@ -44,7 +44,7 @@ fn repository(program: &Path) -> Option<&Path> {
     })
 }
 
-/// As a shell takes it for one word.
+/// Quotes a word for the shell, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
@@ -53,11 +53,11 @@ pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// What it means to delete a session's file. The data is not the file's.
+/// The consequences of deleting a session file.
 const ANEW: &str = "to start a new session; no data is lost, but the new session is not guaranteed to see what \
      the old session read and wrote";
 
-/// What to do where another level would have been served.
+/// The next step when a different level would succeed.
 fn of_level(reason: &str, hansa: &str) -> Option<String> {
     Some(match reason {
         "STRONG_ONLY" => {
@@ -75,7 +75,7 @@ fn of_level(reason: &str, hansa: &str) -> Option<String> {
     })
 }
 
-/// What to do where a key can not take what was written.
+/// The next step when a row cannot accept the written value.
 fn of_value(reason: &str, hansa: &str) -> Option<String> {
     Some(match reason {
         "OVERFLOW" => {
@@ -112,7 +112,7 @@ fn of_certificate(error: &Error, hansa: &str) -> Option<String> {
     })
 }
 
-/// What to do about rights, borders and erasures.
+/// The next step after an error about permissions, residency or erasure.
 fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
     let is_passing = error.applied() == Applied::Maybe
         || matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict);
@@ -157,7 +157,7 @@ fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
     })
 }
 
-/// What writes and reads values of the type that `doing` names.
+/// The commands that write and read the value type that `doing` names.
 fn fitting(doing: &str) -> Option<&'static str> {
     let (_, value_type) = doing.rsplit_once(OF_TYPE)?;
     Some(match value_type {
@@ -172,10 +172,10 @@ fn fitting(doing: &str) -> Option<&'static str> {
     })
 }
 
-/// What to do about a write of which nobody told the outcome.
+/// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
-        // An import's lines are no commands.
+        // This advice does not apply to the lines of an import.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \
                  once; or {}",
@@ -186,8 +186,8 @@ fn after_unknown(error: &Error, doing: &str) -> String {
     }
 }
 
-/// What to do after an error, in one line.
-/// `doing` is what was being done, as in [`Failure::Call`](crate::terminal::exit::Failure::Call).
+/// Suggests the next step after an error, in one line. `doing` is the error context of
+/// [`Failure::Call`](crate::terminal::exit::Failure::Call).
 pub(crate) fn next_step(error: &Error, doing: &str) -> String {
     let hansa = invocation();
     if error.applied() == Applied::Maybe && doing == LINKS {
@@ -284,7 +284,7 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
     }
 }
 
-/// What to do after an error that is about a session.
+/// The next step after a session error.
 fn of_session(reason: &str, after: &str) -> Option<String> {
     Some(match reason {
         "SESSION_UNAVAILABLE" => {
@@ -311,11 +311,14 @@ fn of_session(reason: &str, after: &str) -> Option<String> {
     })
 }
 
-/// What to do after a signal ended a command.
+/// The next step after a signal stopped a command.
 pub(crate) fn after_signal(applied: Applied, doing: &str) -> Option<String> {
     match applied {
         Applied::Maybe => Some(read_first()),
-        Applied::No => Some(format!("run the same command again: {}", goes_on(doing)?)),
+        Applied::No => Some(format!(
+            "run the same command again: {}",
+            why_rerun_is_safe(doing)?
+        )),
     }
 }
 
@@ -324,8 +327,8 @@ fn read_first() -> String {
     format!("read the key (`{hansa} kv get ...`) to decide whether to repeat the write")
 }
 
-/// Why a backup or a restore may simply be run again: both go on where they were.
-fn goes_on(doing: &str) -> Option<&'static str> {
+/// Explains why it is safe to run a backup or a restore again.
+fn why_rerun_is_safe(doing: &str) -> Option<&'static str> {
     match doing {
         BACKUP => Some("the backup continues with the missing shards"),
         RESTORE => Some("rows that were already restored are not changed"),
@@ -333,18 +336,18 @@ fn goes_on(doing: &str) -> Option<&'static str> {
     }
 }
 
-/// What to do after an error of a backup or a restore.
+/// The next step after a backup or a restore failed.
 fn again(error: &Error, doing: &str) -> Option<String> {
     let first = match error.reason() {
         "CLOCK_OUT_OF_BOUNDS" => "correct the system clock, then ",
         "NOT_HERE" => "start the unreachable nodes that store the remaining shards, then ",
         _ => "",
     };
-    let what = goes_on(doing)?;
+    let what = why_rerun_is_safe(doing)?;
     Some(format!("{first}run the same command again: {what}"))
 }
 
-/// What sets a field of a request or a setting of the client on the command line.
+/// The command-line option that sets a request field or a client setting.
 fn option_of(field: &str, doing: &str) -> Option<&'static str> {
     Some(match field {
         "keyspace" => "the KEYSPACE argument",
@@ -379,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_repository_of_its_target_folder_runs_a_program_by_cargo() {
+    fn repository_is_found_only_for_a_program_in_its_target_directory() {
         let folder = tempfile::tempdir().unwrap();
         let manifest = folder.path().join("client/cli/Cargo.toml");
         let program = folder.path().join("target/release/hansa");
@@ -391,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_printed_path_is_one_word_of_a_shell() {
+    fn a_quoted_path_is_a_single_shell_word() {
         assert_eq!(quoted("./bin/hansa-0.1"), "./bin/hansa-0.1");
         assert_eq!(quoted("/my $a's/hansa"), "'/my $a'\\''s/hansa'");
     }

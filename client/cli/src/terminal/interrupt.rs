@@ -6,9 +6,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::exit::Failure;
 
-/// The signals that end a command. While this exists they do not end the process by themselves.
+/// The signals that stop a command. While this exists, they do not terminate the process.
 pub(crate) struct Interrupt {
-    /// Each is `None` when whoever started the command has it ignored, as a shell does for its background jobs.
+    /// A signal is `None` if it was ignored at startup, as a shell arranges for background jobs.
     signals: [Option<Signal>; 2],
 }
 
@@ -31,8 +31,8 @@ impl Interrupt {
         Ok(Interrupt { signals })
     }
 
-    /// Waits for one of them.
-    pub(crate) async fn heard(&mut self) {
+    /// Waits for one of the signals.
+    pub(crate) async fn received(&mut self) {
         let [interrupt, terminate] = &mut self.signals;
         tokio::select! {
             () = next(interrupt) => {}
@@ -50,7 +50,7 @@ async fn next(signal: &mut Option<Signal>) {
     }
 }
 
-/// The signals that this process ignores since its start, one bit each; see proc(5).
+/// The bit mask of the signals that this process ignores; see proc(5).
 fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

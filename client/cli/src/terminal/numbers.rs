@@ -3,12 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Some numbers from 1, as ranges of which the last may have no end.
+/// A set of positive integers, stored as ranges. The last range may be unbounded.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NumberRanges(Vec<(u64, u64)>);
 
 impl NumberRanges {
-    /// These, in rising order, and all from `rest` on.
+    /// The set of `numbers`, which must be ascending, and all numbers from `rest` upward.
     pub(crate) fn and_all_from(numbers: &[u64], rest: u64) -> NumberRanges {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let rest = (rest, u64::MAX);
@@ -26,7 +26,7 @@ impl NumberRanges {
         self.0.iter().any(holds)
     }
 
-    /// The last of them; none is wanted behind it.
+    /// The highest number in the set.
     pub(crate) fn last(&self) -> u64 {
         self.0
             .iter()

@@ -34,25 +34,25 @@ pub(crate) enum Format {
     Jsonl,
 }
 
-/// How to print.
+/// The output format in effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Style {
-    /// For people, aligned.
+    /// Aligned columns for human readers.
     Table,
-    /// Bytes as they are, fields separated by tabs.
+    /// Raw bytes, with fields separated by tabs.
     Plain,
     Json,
     Jsonl,
 }
 
-/// Where a command prints to and how.
+/// Prints a command's output in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) style: Style,
 }
 
 impl Output {
-    /// A table on a terminal, plain text otherwise, unless a format was asked for.
+    /// Uses the requested format. The default is a table on a terminal, and plain text otherwise.
     pub(crate) fn new(asked: Option<Format>) -> Output {
         let style = match asked {
             Some(Format::Table) => Style::Table,
@@ -68,7 +68,7 @@ impl Output {
         matches!(self.style, Style::Json | Style::Jsonl)
     }
 
-    /// One JSON value, in the chosen form.
+    /// Prints one JSON value, on several lines or on one line.
     pub(crate) fn json(self, value: &Json) -> Result<(), Failure> {
         let text = match self.style {
             Style::Json => format!("{value:#}\n"),
@@ -77,7 +77,7 @@ impl Output {
         bytes(text.as_bytes())
     }
 
-    /// An answer as JSON where that was asked for, else as text.
+    /// Prints `json` if a JSON format is selected, and `text` otherwise.
     pub(crate) fn either(self, json: &Json, text: &str) -> Result<(), Failure> {
         match self.is_json() {
             true => self.json(json),
@@ -85,13 +85,13 @@ impl Output {
         }
     }
 
-    /// Rows with a head: aligned for people, with tabs and without the head for programs. No cell is broken: what clients wrote is to be
-    /// read and copied as it is.
+    /// Prints rows of user data, as a table with a header or as tab-separated lines without one. Cells are never wrapped, so that
+    /// they can be copied unchanged.
     pub(crate) fn rows(self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.arranged(ContentArrangement::Disabled, head, rows)
     }
 
-    /// The same with the head in every style: their columns may become more.
+    /// Like [`Output::rows`], but prints the header in every format, because later versions may add columns.
     pub(crate) fn rows_under_head(
         self,
         head: &[&str],
@@ -101,7 +101,7 @@ impl Output {
         self.rows(head, rows)
     }
 
-    /// The same for what Hansa itself says: cells break where the terminal ends.
+    /// Like [`Output::rows_under_head`], but wraps cells at the terminal's width. This is for Hansa's own reports.
     pub(crate) fn report(self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.plain_head(head)?;
         self.arranged(ContentArrangement::Dynamic, head, rows)
@@ -127,7 +127,7 @@ impl Output {
         }
     }
 
-    /// One value: as it is for a program, with a line end for people.
+    /// Prints one value as raw bytes. On a terminal, also ends the line.
     pub(crate) fn value(self, shown: &[u8]) -> Result<(), Failure> {
         bytes(shown)?;
         if io::stdout().is_terminal() && !shown.ends_with(b"\n") {
@@ -136,20 +136,20 @@ impl Output {
         Ok(())
     }
 
-    /// What a command waits for, on standard error. With JSON that is for errors alone.
+    /// Prints a progress note to standard error. In the JSON formats, that stream is reserved for errors.
     pub(crate) fn remark(self, line: &str) {
         if !self.is_json() {
             let _ = writeln!(io::stderr(), "{line}");
         }
     }
 
-    /// A failure on standard error: what was wrong, what was applied, what to do next.
+    /// Prints a failure to standard error: the problem, whether anything was applied, and the next step.
     pub(crate) fn failure(self, failure: &Failure) {
         if matches!(failure, Failure::Hangup) {
             return;
         }
         let mut stderr = io::stderr().lock();
-        // Nobody is left to tell if this fails.
+        // If standard error fails, there is nowhere to report that.
         let _ = if self.is_json() {
             writeln!(stderr, "{}", failure_json(failure))
         } else {
@@ -157,7 +157,7 @@ impl Output {
         };
     }
 
-    /// The same of a list: its rows in lines of their own leave no place for the receipt.
+    /// Like [`Output::explain`] for a list. In JSON lines, the receipt needs its own line, because each row is a separate object.
     pub(crate) fn explain_list(self, wanted: bool, of_all: &Receipt) {
         if wanted && self.style == Style::Jsonl {
             let line = json!({"receipt": receipt(of_all)});
@@ -166,7 +166,7 @@ impl Output {
         self.explain(wanted, of_all);
     }
 
-    /// When what was read ends, on standard error.
+    /// Prints the expiry time of a value to standard error.
     pub(crate) fn explain_expiry(self, wanted: bool, expires_at: Option<SystemTime>) {
         if let Some(at) = expires_at.filter(|_| wanted && !self.is_json()) {
             let left = at.duration_since(SystemTime::now()).unwrap_or_default();
@@ -174,14 +174,14 @@ impl Output {
         }
     }
 
-    /// A reply's fencing number, on standard error.
+    /// Prints a reply's fencing number to standard error.
     pub(crate) fn explain_fence(self, wanted: bool, fence: Option<u64>) {
         if let Some(fence) = fence.filter(|_| wanted && !self.is_json()) {
             let _ = writeln!(io::stderr(), "fence      {fence}");
         }
     }
 
-    /// What a reply cost and is worth, on standard error.
+    /// Prints a reply's receipt, which states its cost and guarantees, to standard error.
     pub(crate) fn explain(self, wanted: bool, receipt: &Receipt) {
         // In JSON the receipt is part of the reply.
         if !wanted || self.is_json() {
@@ -220,7 +220,7 @@ fn table_header(name: &str) -> &str {
     }
 }
 
-/// A cell that breaks between words; a list without spaces at its commas, a name at its dashes.
+/// A cell that wraps at spaces. Without spaces it wraps at commas, or else at dashes.
 fn cell(text: &str) -> Cell {
     match [' ', ',', '-'].into_iter().find(|it| text.contains(*it)) {
         Some(between) => Cell::new(text).set_delimiter(between),
@@ -228,7 +228,7 @@ fn cell(text: &str) -> Cell {
     }
 }
 
-/// `{"error":{..}}`: kind, reason, message, applied and exit_code always, all else where there is any.
+/// Builds `{"error":{..}}`. It always has `kind`, `reason`, `message`, `applied` and `exit_code`. The other fields are optional.
 fn failure_json(failure: &Failure) -> Json {
     let (kind, reason) = match failure.cause() {
         Failure::Call(error, _) => (error.kind().name(), error.reason()),
@@ -271,7 +271,7 @@ fn failure_json(failure: &Failure) -> Json {
     if let Failure::Unstored(_, what) = failure {
         shown["besides"] = what.as_str().into();
     }
-    // What is not known or not the case has no field.
+    // Omit the fields that are unknown or do not apply.
     if let Some(fields) = shown.as_object_mut() {
         fields.retain(|_, value| !value.is_null() && value.as_str() != Some(""));
     }
@@ -298,7 +298,7 @@ pub(crate) fn put_found(object: &mut Map<String, Json>, row: &Found, fence: Opti
     }
 }
 
-/// The etag and the value that a failed condition reports. A long value is cut.
+/// The etag and the value that a failed condition reports. A long value is truncated.
 fn current_text(error: &Error) -> String {
     const SHOWN_CHARACTERS_MAX: usize = 200;
     let mut text = String::new();
@@ -320,7 +320,7 @@ fn current_text(error: &Error) -> String {
     text
 }
 
-/// What to do next, where there is more to it than correcting the command.
+/// The next step, if the user must do more than correct the command.
 fn next(failure: &Failure) -> Option<String> {
     let step = match failure.cause() {
         Failure::Call(error, doing) => Some(next_step(error, doing)),
@@ -366,7 +366,7 @@ fn failure_text(failure: &Failure) -> String {
     text
 }
 
-/// `error:`, red where that is wanted (see no-color.org).
+/// The prefix `error:`, in red on a terminal unless `NO_COLOR` is set (see no-color.org).
 fn error_word() -> &'static str {
     let plain = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     match io::stderr().is_terminal() && !plain {
@@ -426,7 +426,7 @@ fn explanation(receipt: &Receipt) -> String {
     text
 }
 
-/// Which of several wishes was granted, and why the better ones were not.
+/// Describes which ranked preference was met, and why the earlier preferences were not.
 fn wish(receipt: &Receipt) -> String {
     match (receipt.wish, &receipt.missed_wishes[..]) {
         (None, _) => String::new(),
@@ -444,10 +444,10 @@ pub(crate) fn receipt(receipt: &Receipt) -> Json {
     json!(receipt)
 }
 
-/// JavaScript and jq 1.6 keep every digit of whole numbers up to here: 2^53 - 1.
+/// The largest integer that JavaScript and jq 1.6 represent exactly: 2^53 - 1.
 const EXACT_MAX: u64 = (1 << 53) - 1;
 
-/// A whole number, as text where a program would round it.
+/// Converts an integer to JSON. It becomes a string if a JSON reader might round it.
 pub(crate) fn whole(number: i64) -> Json {
     match number.unsigned_abs() {
         ..=EXACT_MAX => number.into(),
@@ -455,7 +455,7 @@ pub(crate) fn whole(number: i64) -> Json {
     }
 }
 
-/// Bytes under a name: as text where they are text, else under `NAME_base64`.
+/// Adds bytes as the field `NAME` if they are valid UTF-8, and as `NAME_base64` otherwise.
 pub(crate) fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
     match str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),
@@ -463,7 +463,7 @@ pub(crate) fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]
     };
 }
 
-/// A row's content under the name of its type.
+/// Adds a row's value, in the field for its type.
 pub(crate) fn put_value(object: &mut Map<String, Json>, value: &Value) {
     match value {
         Value::Bytes(bytes) => put_bytes(object, "value", bytes),
@@ -485,7 +485,7 @@ pub(crate) fn put_value(object: &mut Map<String, Json>, value: &Value) {
     }
 }
 
-/// When a value ends, unix time in milliseconds; nothing for one that does not.
+/// Adds a value's expiry time in Unix milliseconds, if it has one.
 pub(crate) fn put_expiry(object: &mut Map<String, Json>, expires_at: Option<SystemTime>) {
     let since = expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     if let Some(since) = since {
@@ -494,7 +494,7 @@ pub(crate) fn put_expiry(object: &mut Map<String, Json>, expires_at: Option<Syst
     }
 }
 
-/// A row's content in a table.
+/// Formats a row's value for a table.
 pub(crate) fn show_value(encoding: Encoding, value: &Value) -> String {
     match value {
         Value::Bytes(bytes) => encoding.show(bytes),
@@ -507,7 +507,7 @@ pub(crate) fn show_value(encoding: Encoding, value: &Value) -> String {
     }
 }
 
-/// Bytes to standard output.
+/// Writes bytes to standard output.
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes)?;
@@ -570,7 +570,7 @@ mod tests {
             "request_id": "5-6-7",
         });
         assert_eq!(receipt(&whole), expected);
-        // What is not known is null, not missing.
+        // An unknown value is null, not omitted.
         let none = Receipt {
             staleness: None,
             forwarded_to: None,

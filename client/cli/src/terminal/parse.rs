@@ -7,7 +7,7 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     hansa_node::settings::ttl_from(text).ok_or_else(|| advice.to_owned())
 }
 
-/// A name. No name has blanks around it, and variables that were read from files do.
+/// Parses a name. Trims it, because variables that were read from files often have surrounding whitespace.
 pub(crate) fn word(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.trim().to_owned())
 }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units_and_bounds() {
+    fn durations_have_units_and_bounds() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));

@@ -4,21 +4,21 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Time between two bars.
+/// The time between two redraws.
 pub(crate) const PERIOD: Duration = Duration::from_millis(250);
 
-/// What takes no longer needs no bar.
+/// Commands that finish within this time show no bar.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Signs in a bar.
+/// The width of the bar in characters.
 const WIDTH: usize = 24;
 
-/// The bar of one command. Nobody needs it: what can not be written is left out.
+/// The progress bar of one command. Errors while drawing it are ignored.
 #[derive(Debug)]
 pub(crate) struct ProgressBar {
     terminal: bool,
     began: Instant,
-    /// When it was drawn last, milliseconds after the beginning; 0 = never.
+    /// The time of the last redraw in milliseconds since the start, or 0 if the bar has not been drawn.
     drawn: AtomicU64,
 }
 
@@ -31,8 +31,8 @@ impl ProgressBar {
         }
     }
 
-    /// Draws it if it is time: so much of the whole is done, and what `words` say. Where nobody knows how much there is, `all` is 0, and
-    /// there are only words. Costs nearly nothing when it is not time.
+    /// Redraws the bar if a redraw is due, and is nearly free otherwise. `all` is 0 if the total is unknown, and then only `words`
+    /// is shown.
     pub(crate) fn show(&self, done: u64, all: u64, words: impl FnOnce() -> String) {
         let past = self.began.elapsed();
         let drawn = Duration::from_millis(self.drawn.load(Ordering::Relaxed));
@@ -56,7 +56,7 @@ impl Drop for ProgressBar {
     }
 }
 
-/// Writes over the last line of the terminal.
+/// Overwrites the terminal's current line.
 fn over(text: &str) {
     let mut stderr = io::stderr().lock();
     let _ = write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush());
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_follows_from_what_was_done() {
+    fn remaining_time_is_estimated_from_the_progress() {
         let after = |done, all| bar(Duration::from_secs(10), done, all);
         assert_eq!(after(1, 4), "[######------------------]  25 %, 30 s left: ");
         assert_eq!(after(0, 4), "[------------------------]   0 %: ");

@@ -10,7 +10,7 @@ use super::exit::Failure;
 /// How keys and values are written on the command line and in plain output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Encoding {
-    /// As they are.
+    /// The bytes themselves.
     #[default]
     Raw,
     /// Hexadecimal digits.
@@ -20,7 +20,7 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// By the flags `--hex` and `--base64`.
+    /// Selects the encoding from the flags `--hex` and `--base64`.
     pub(crate) fn of(hex: bool, base64: bool) -> Encoding {
         match (hex, base64) {
             (true, _) => Encoding::Hex,
@@ -29,7 +29,7 @@ impl Encoding {
         }
     }
 
-    /// The bytes of an argument.
+    /// Decodes an argument to bytes.
     pub(crate) fn decode(self, text: &str) -> Result<Vec<u8>, Failure> {
         match self {
             Encoding::Raw => Ok(text.as_bytes().to_vec()),
@@ -46,7 +46,7 @@ impl Encoding {
         }
     }
 
-    /// Bytes as plain output shows them.
+    /// Encodes bytes for plain output.
     pub(crate) fn encode(self, bytes: &[u8]) -> Vec<u8> {
         match self {
             Encoding::Raw => bytes.to_vec(),
@@ -55,8 +55,8 @@ impl Encoding {
         }
     }
 
-    /// Bytes as a table or a line of several fields shows them. Nothing in it breaks the line or
-    /// steers the terminal, and different bytes never look the same: see `escape`.
+    /// Encodes bytes for a table or a line with several fields. The result has no line breaks or terminal control sequences, and
+    /// different inputs never look the same; see `escape`.
     pub(crate) fn show(self, bytes: &[u8]) -> String {
         match self {
             Encoding::Raw => escape(bytes),
@@ -66,9 +66,9 @@ impl Encoding {
     }
 }
 
-/// Text as it is but for backslashes, which double, and for what is not printable (control and
-/// format characters, such as those that turn the direction of writing), which is escaped as in
-/// Rust's literals: `\t`, `\u{202e}`. Bytes that are no UTF-8 become `\xff`; nothing else does.
+/// Escapes backslashes and unprintable characters as in Rust literals: `\\`, `\t`, `\u{202e}`. Unprintable characters are control
+/// and format characters, such as those that reverse the text direction. The form `\xff` is used only for bytes that are not valid
+/// UTF-8.
 fn escape(bytes: &[u8]) -> String {
     let quotes = ['"', '\''];
     let mut shown = String::with_capacity(bytes.len());
@@ -107,12 +107,12 @@ pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
-/// A time in the largest unit that it is a whole number of.
+/// Formats a duration exactly, in the largest unit that divides it.
 pub(crate) fn span(ms: u64) -> String {
     hansa_node::settings::Span(Duration::from_millis(ms)).to_string()
 }
 
-/// A time in milliseconds, in the largest unit that says enough.
+/// Formats a duration approximately, in the largest unit that is precise enough.
 pub(crate) fn about(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..120 => format!("{seconds}s"),
@@ -122,7 +122,7 @@ pub(crate) fn about(ms: u64) -> String {
     }
 }
 
-/// A time as JSON has it.
+/// Converts a duration to microseconds, for JSON output.
 pub(crate) fn micros(time: Option<Duration>) -> Option<u64> {
     time.map(|time| time.as_micros() as u64)
 }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_from_every_encoding() {
+    fn bytes_round_trip_through_every_encoding() {
         let bytes = [0, 10, 255, b'a'];
         for encoding in [Encoding::Hex, Encoding::Base64] {
             let text = String::from_utf8(encoding.encode(&bytes)).unwrap();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shown_key_can_not_steer_the_terminal() {
+    fn a_displayed_key_has_no_terminal_control_sequences() {
         let show = |text: &str| Encoding::Raw.show(text.as_bytes());
         assert_eq!(show("\x1b[2Jx\ty"), "\\u{1b}[2Jx\\ty");
         assert_eq!(
@@ -158,7 +158,7 @@ mod tests {
         );
     }
 
-    /// What `escape` made, back to bytes.
+    /// Reverses `escape`.
     fn unescape(mut text: &str) -> Vec<u8> {
         let mut bytes = Vec::new();
         while let Some(at) = text.find('\\') {

@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory as _};
 use crate::args::Cli;
 use crate::terminal::hint::invocation;
 
-/// What redis-cli, etcdctl, the AWS command line, cqlsh and mongosh call our commands.
+/// The names that redis-cli, etcdctl, the AWS command line, cqlsh and mongosh use for Hansa's commands.
 const ELSEWHERE: &[(&str, &[&str])] = &[
     (
         "kv put",
@@ -63,7 +63,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("serve", &["server", "start", "run", "agent"]),
 ];
 
-/// Advice for who typed `word` where a command is due, behind `parent`; `None` when nothing like it is known.
+/// Suggests a replacement for the unknown command `word` after `parent`. Returns `None` if no similar command is known.
 pub(crate) fn advice(parent: &str, word: &str) -> Option<String> {
     let word = word.to_lowercase();
     let root = Cli::command();
@@ -87,7 +87,7 @@ pub(crate) fn advice(parent: &str, word: &str) -> Option<String> {
     (!meant.is_empty()).then(|| format!("unknown command `{word}`; try {}", meant.join("; or ")))
 }
 
-/// The commands of this name at any depth.
+/// Collects the commands with this name, at any depth.
 fn namesakes(command: &Command, path: &str, word: &str, found: &mut Vec<String>) {
     for one in command.get_subcommands() {
         let path = format!("{path} {}", one.get_name()).trim_start().to_owned();
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_leads_to_a_command_that_is_there() {
+    fn every_suggestion_is_an_existing_command() {
         let mut seen = BTreeSet::new();
         for (path, words) in ELSEWHERE {
             for word in *words {

@@ -15,11 +15,11 @@ use serde_json::json;
 use super::recover::{self, RecoverArgs};
 use crate::connect::options::{ConnectionOptions, TimeoutOption};
 use crate::connect::{ask_all, ask_statuses, ask_until, endpoint};
-use crate::terminal::exit::{Code, Failure, LINKS, told};
+use crate::terminal::exit::{Code, Failure, LINKS, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
 
-/// Where `demo` takes orders.
+/// The default admin address of `hansa demo`.
 const DEMO_ADMIN_DEFAULT: &str = "http://127.0.0.1:7100";
 
 #[derive(Subcommand, Debug)]
@@ -68,7 +68,7 @@ Examples:
 }
 
 impl AdminCommand {
-    /// Whom it asks, if it asks nodes.
+    /// The connection options, if the command contacts nodes.
     pub(crate) fn reach(&mut self) -> Option<&mut ConnectionOptions> {
         match self {
             AdminCommand::EvictRegion(args) => Some(&mut args.reach),
@@ -120,7 +120,6 @@ pub(crate) enum Direction {
     Out,
 }
 
-/// Runs one command.
 pub(crate) async fn run(
     printing: OutputOptions,
     patience: TimeoutOption,
@@ -136,7 +135,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Asks a node again and again until it votes.
+/// Polls a node until it votes.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
     let ask = || async {
         let answers = ask_statuses(&args.reach).await.into_iter();
@@ -183,10 +182,10 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
         true => output.json(&json),
         false => output.value(format!("{}\n", lines.join("\n")).as_bytes()),
     };
-    told(printed, code)
+    code_after_printing(printed, code)
 }
 
-/// Asks the first endpoint that answers and is not of the region itself.
+/// Sends the eviction to the first responding endpoint outside the evicted region.
 async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
     let EvictArgs { name, reach } = args;
     let ask = |admin: Admin| async move { admin.status().await.map(|status| (admin, status)) };
@@ -205,7 +204,7 @@ async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
                     );
                     output.value(line.as_bytes())
                 };
-                return told(printed.map_err(Failure::afterwards), Code::Ok);
+                return code_after_printing(printed.map_err(Failure::afterwards), Code::Ok);
             }
             Ok(_) => {}
             Err(error) => failed = Some(error),
@@ -250,5 +249,5 @@ async fn set(
     } else {
         output.value(format!("{done} {name}: {links} link directions\n").as_bytes())
     };
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json, json};
 use super::topology::keyspaces::{CreateKeyspaceArgs, DropKeyspaceArgs};
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_all};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, put_bytes};
 use crate::terminal::text::{Encoding, span};
 
@@ -58,7 +58,6 @@ Example:
     HotKeys,
 }
 
-/// Runs one command.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -75,13 +74,13 @@ pub(crate) async fn run(
 
 async fn list(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let answers = ask_all(reach, |admin| async move { admin.topology().await }).await;
-    // The one that knows the newest default levels.
+    // Use the reply with the newest default levels.
     let newest = answered(answers)?;
     let newest = newest
         .into_iter()
         .max_by_key(|it| it.default_levels_version);
     let newest = newest.unwrap_or_default();
-    told(print(output, &newest), Code::Ok)
+    code_after_printing(print(output, &newest), Code::Ok)
 }
 
 async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
@@ -102,7 +101,7 @@ async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Fai
             shown.insert("per_second".to_owned(), it.per_second.into());
             Json::from(shown)
         };
-        return told(
+        return code_after_printing(
             output.json(&json!({"keys": each().map(one).collect::<Vec<_>>()})),
             Code::Ok,
         );
@@ -119,7 +118,7 @@ async fn hot_keys(reach: &ConnectionOptions, output: Output) -> Result<Code, Fai
         ]
     };
     let head = ["node", "keyspace", "key", "sort", "a second"];
-    told(
+    code_after_printing(
         output.rows_under_head(&head, &each().map(row).collect::<Vec<_>>()),
         Code::Ok,
     )

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_all, ask_until};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 use crate::terminal::parse::ttl;
 
@@ -41,7 +41,6 @@ Example:
     },
 }
 
-/// Runs one command.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -76,16 +75,16 @@ pub(crate) async fn run(
         false => output.value(text.as_bytes()),
     };
     let code = if open == 0 { Code::Ok } else { Code::No };
-    told(printed.map_err(Failure::afterwards), code)
+    code_after_printing(printed.map_err(Failure::afterwards), code)
 }
 
-/// Returns how many requests are still under way after this time.
+/// Drains a node for at most `wait`. Returns the number of requests that are still in flight.
 async fn drain(admin: &Admin, wait: Duration) -> Result<u64, Failure> {
     let done = |open: &Result<u64, Error>| open.as_ref().map_or(true, |open| *open == 0);
     Ok(ask_until(wait, done, || admin.drain(false)).await?)
 }
 
-/// A node by its name: one of the endpoints, or where the topology says that it answers.
+/// Connects to the node with this name, through one of the endpoints or else through its address in the topology.
 async fn find(reach: &ConnectionOptions, name: &str) -> Result<Admin, Failure> {
     let ask = |admin: Admin| async move {
         let node = admin.status().await?.node;
@@ -109,7 +108,7 @@ async fn find(reach: &ConnectionOptions, name: &str) -> Result<Admin, Failure> {
     let admin = reach.admin(&url).await?;
     match admin.status().await?.node == name {
         true => Ok(admin),
-        // Seen from here, an address of the topology may be somebody else's.
+        // From this machine, an address in the topology may lead to a different node.
         false => Err(Failure::local(format!(
             "the node at {url} is not {name}; specify the address of {name} with --endpoint"
         ))),

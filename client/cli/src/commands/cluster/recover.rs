@@ -25,18 +25,18 @@ use crate::commands::data::backup::size;
 use crate::connect::described::{keyspace_settings, region_settings, zones};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 use crate::terminal::text::about;
 
-/// The topology of the next cluster, beside the backup.
+/// The name of the new cluster's topology file, in the backup directory.
 const TOPOLOGY: &str = "topology.toml";
 
-/// How long the nodes that are left may take to tell each other what they have.
-const EQUAL_WITHIN: Duration = Duration::from_secs(30);
+/// How long the surviving nodes may take to replicate their writes to each other.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often they are asked.
-const LOOK: Duration = Duration::from_millis(200);
+/// How often the surviving nodes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RecoverArgs {
@@ -58,12 +58,12 @@ pub(crate) struct RecoverArgs {
     pub(crate) reach: ConnectionOptions,
 }
 
-/// What a cluster has lost, as far as those can tell who are left.
+/// The nodes and keyspaces that a cluster has lost, according to the surviving nodes.
 struct Loss {
     cluster_id: String,
     nodes: usize,
     silent: Vec<UnreachableNode>,
-    /// Keyspaces that none of the others holds, or can decrypt.
+    /// The keyspaces that no surviving node holds or can decrypt.
     keyspaces: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ struct Loss {
 struct UnreachableNode {
     node: String,
     region: String,
-    /// Whatever it had this long ago, milliseconds, somebody has who is left.
+    /// The survivors have all the data that this node had this many milliseconds ago.
     heard_ms: Option<u64>,
 }
 
@@ -79,13 +79,13 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     let (nodes, cluster) = ReachableNodes::find(&args.reach).await?;
     let loss = Loss::of(&cluster)?;
     let Some(directory) = args.directory.filter(|_| args.go) else {
-        return told(loss.print(output), Code::Ok);
+        return code_after_printing(loss.print(output), Code::Ok);
     };
     let next = next_topology(&cluster, args.next)?;
     let mut keyspaces = wanted(&cluster, &[], &args.saving.without)?;
-    // A restore would ask for the keys and the regions of what is lost.
+    // Skip lost keyspaces that are protected, because restoring them would require the lost keys and regions.
     keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
-    // Who reads the output reads the result there.
+    // Standard output is reserved for the result.
     let _ = io::stderr().write_all(loss.text().as_bytes());
     confirm(&cluster.id, args.confirm)?;
     wait_until_equal(&nodes).await?;
@@ -99,12 +99,12 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     write_topology(&directory, &cluster, &next)?;
     let (manifest, _) = save_all(nodes, &directory, begun).await?;
     let printed = print(output, &directory, &loss, &manifest, &next.topology);
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
 impl Loss {
     /// # Errors
-    /// When strong operations go on: nothing is lost then.
+    /// If every responding node can serve strong operations, because then nothing is lost.
     fn of(cluster: &ClusterInfo) -> Result<Loss, Failure> {
         let id = &cluster.id;
         if cluster
@@ -224,7 +224,7 @@ fn answers(cluster: &ClusterInfo, node: &NodeInfo) -> bool {
         .any(|status| status.node == node.name)
 }
 
-/// The regions with the nodes that answer.
+/// The surviving regions, each with only its responding nodes.
 fn left(cluster: &ClusterInfo) -> Vec<RegionInfo> {
     let regions = cluster.regions.iter().cloned().map(|mut region| {
         region.nodes.retain(|node| answers(cluster, node));
@@ -233,14 +233,14 @@ fn left(cluster: &ClusterInfo) -> Vec<RegionInfo> {
     regions.filter(|region| !region.nodes.is_empty()).collect()
 }
 
-/// What the best informed one has of a node.
+/// The lowest staleness that any survivor reports for this node.
 fn heard_ms(statuses: &[StatusReply], node: &str) -> Option<u64> {
     let peers = statuses.iter().flat_map(|status| &status.peers);
     let heard = peers.filter(|peer| peer.node == node);
     heard.filter_map(|peer| peer.staleness_ms).min()
 }
 
-/// Nobody does this by mistake, or to the wrong cluster.
+/// Requires the user to enter the cluster's name, which guards against accidents and against recovering the wrong cluster.
 fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
     let given = match given {
         Some(given) => given,
@@ -266,7 +266,8 @@ fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
     }
 }
 
-/// What one of them knows to be decided all have to know: else an older attempt would be saved beside it.
+/// Waits until the survivors have caught up with each other. Otherwise the backup could contain an older proposal in addition to
+/// the value that one survivor knows to be chosen.
 async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
@@ -280,7 +281,7 @@ async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
         let Some(peer) = behind.next() else {
             return Ok(());
         };
-        if begun.elapsed() > EQUAL_WITHIN {
+        if begun.elapsed() > CATCH_UP_TIMEOUT {
             return Err(Failure::local(format!(
                 "the surviving nodes have not yet received all writes from {}; restore \
                  connectivity between them or stop the clients that are writing, then run this \
@@ -288,11 +289,11 @@ async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
                 peer.node
             )));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A cluster of those who are left, under the given name or the next one.
+/// Builds a topology from the surviving nodes. Without `name`, the cluster ID comes from [`next_name`].
 fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<TopologySpec, Failure> {
     let name = name.unwrap_or_else(|| next_name(&cluster.id));
     if name == cluster.id {
@@ -327,7 +328,7 @@ fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Topology
     }
 }
 
-/// `whole` is the keyspace of which it is a part, or itself.
+/// Adapts a keyspace to the surviving regions. `whole` is the keyspace that it is a part of, or else the keyspace itself.
 fn next_keyspace(
     keyspace: &KeyspaceInfo,
     whole: &KeyspaceInfo,
@@ -336,7 +337,7 @@ fn next_keyspace(
     let held = |region: &&RegionInfo| keyspace.regions.contains(&region.name);
     let mut regions: Vec<&RegionInfo> = left.iter().filter(held).collect();
     if regions.is_empty() {
-        // Its rows are lost; it can be written again.
+        // The keyspace's rows are lost, but it stays available for new writes.
         regions = left.iter().collect();
     }
     let smallest = regions
@@ -353,7 +354,7 @@ fn next_keyspace(
     }
 }
 
-/// `bank` becomes `bank-2`, and that `bank-3`.
+/// `bank` becomes `bank-2`, and `bank-2` becomes `bank-3`.
 fn next_name(id: &str) -> String {
     let numbered = id.rsplit_once('-');
     let numbered = numbered.and_then(|(name, number)| Some((name, number.parse::<u32>().ok()?)));
@@ -366,7 +367,7 @@ fn next_name(id: &str) -> String {
 fn write_topology(directory: &Path, old: &ClusterInfo, next: &TopologySpec) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    // What is left has to vote.
+    // Every surviving region must vote, so none of them stays read-only.
     let (mut file, next) = (next.clone(), &next.topology);
     file.protections.clone_from(&old.described.protections);
     for keyspace in &next.keyspaces {
@@ -375,7 +376,7 @@ fn write_topology(directory: &Path, old: &ClusterInfo, next: &TopologySpec) -> R
     let mut text = file.to_text().map_err(|error| failed(error.to_string()))?;
     for (was, is) in old.keyspaces.iter().zip(&next.keyspaces) {
         if was.restricted && !is.regions.iter().all(|it| was.regions.contains(it)) {
-            // No comment: no node starts with this file before somebody has decided.
+            // This line is deliberately invalid TOML, so that no node starts until an operator has chosen the regions.
             text += &format!(
                 "\n`{}` was restricted to regions that are lost: choose the regions that may \
                  store it, then delete this line\n",
@@ -444,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_gets_the_next_name() {
+    fn next_name_increments_the_numeric_suffix() {
         for (old, new) in [
             ("bank", "bank-2"),
             ("bank-2", "bank-3"),

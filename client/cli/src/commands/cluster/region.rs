@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::commands::observe::top::behind;
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_statuses, cluster_health};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 
 #[derive(Subcommand, Clone, Copy, Debug)]
@@ -29,15 +29,14 @@ Example:
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Region {
     nodes: usize,
-    /// Those that vote and reach a majority of regions.
+    /// The number of nodes that vote and reach a majority of regions.
     up: usize,
-    /// What some node of it serves; empty when none was asked.
+    /// The levels that at least one of its nodes serves. Empty if none of its nodes was queried.
     levels: Vec<String>,
-    /// How far one of its nodes is behind the others at most; `None` when none was asked.
+    /// The highest staleness of any of its nodes. `None` if none of its nodes was queried.
     staleness_ms: Option<u64>,
 }
 
-/// Runs one command.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -48,7 +47,7 @@ pub(crate) async fn run(
     let health = cluster_health(&answers, Duration::MAX);
     let said = answered(answers)?;
     let printed = print(Output::new(printing.format), &regions(&said), &health);
-    told(printed, Code::Ok)
+    code_after_printing(printed, Code::Ok)
 }
 
 fn regions(said: &[StatusReply]) -> BTreeMap<&str, Region> {
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_region_is_what_its_nodes_and_the_others_say_of_it() {
+    fn region_summary_combines_the_replies_of_all_nodes() {
         let peer = |node: &str, region: &str, reachable, staleness| PeerStatus {
             node: node.to_owned(),
             region: region.to_owned(),

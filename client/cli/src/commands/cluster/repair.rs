@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{self, ask_all};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::progress::ProgressBar;
 use crate::terminal::text::{Encoding, to_base64};
@@ -52,10 +52,10 @@ respond.")]
 
 type RepairAnswer = connect::EndpointReply<RepairReply>;
 
-/// How often nodes are asked whether they are done.
-const LOOK: Duration = Duration::from_millis(200);
+/// How often the nodes are polled for progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks all endpoints at once.
+/// Runs a subcommand on all endpoints concurrently.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -86,29 +86,29 @@ pub(crate) async fn run(
         true if holds => Code::Ok,
         true => Code::No,
     };
-    told(print(output, &answers), code)
+    code_after_printing(print(output, &answers), code)
 }
 
 fn is_compared(pair: &RepairPair) -> bool {
     pair.shards_compared == pair.shards
 }
 
-/// Begins at all nodes, and waits until they are done.
+/// Starts a repair on all nodes, and waits until they are done.
 async fn compare(reach: &ConnectionOptions, start: RepairStart) -> Vec<RepairAnswer> {
     let seen = Arc::new(RepairProgress {
         bar: ProgressBar::new(),
         nodes: Mutex::default(),
     });
     ask_all(reach, move |admin| {
-        to_its_end(admin, start, Arc::clone(&seen))
+        run_to_completion(admin, start, Arc::clone(&seen))
     })
     .await
 }
 
-/// How far the nodes are, for the bar of all.
+/// The combined progress of all nodes.
 struct RepairProgress {
     bar: ProgressBar,
-    /// Shards that were compared, and those that are to be, by node.
+    /// For each node, the number of compared shards and the total number to compare.
     nodes: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
@@ -128,8 +128,8 @@ impl RepairProgress {
     }
 }
 
-/// Begins, and waits until the node is done.
-async fn to_its_end(
+/// Starts a repair on one node, and waits until it is done.
+async fn run_to_completion(
     admin: Admin,
     start: RepairStart,
     seen: Arc<RepairProgress>,
@@ -137,7 +137,7 @@ async fn to_its_end(
     let mut reply = admin.repair(start).await?;
     while reply.running {
         seen.show(&reply);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         reply = admin.repair(RepairStart::Unspecified).await?;
     }
     Ok(reply)
@@ -172,7 +172,7 @@ fn print(output: Output, answers: &[RepairAnswer]) -> Result<(), Failure> {
     }
 }
 
-/// Some of the rows that differ, for people.
+/// Prints examples of the rows that differ, in human-readable form.
 fn print_differing(output: Output, answers: &[RepairAnswer]) -> Result<(), Failure> {
     for reply in answers
         .iter()

@@ -37,34 +37,33 @@ use crate::commands::local::config::wrong;
 use crate::connect::described::{described, fleet};
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
-/// What a command prints, as JSON and as text, and how it ends.
+/// A command's output as JSON and as text, and its exit code.
 type CommandOutput = (Json, String, Code);
 
-/// What the nodes of a cluster run with.
+/// The topologies that the nodes of a cluster are running with.
 struct RunningTopology {
     by_node: BTreeMap<String, NodeTopology>,
-    /// Nodes that did not tell, and why.
+    /// The nodes that did not report their topology, each with the reason.
     unchecked: BTreeMap<String, String>,
 }
 
-/// What one node runs with.
+/// The topology and related state that one node reports.
 struct NodeTopology {
     described: TopologySpec,
     pool: NodePool,
-    /// Of the cluster's configuration; 0 while the node goes by a file of its own.
+    /// The version of the cluster's configuration, or 0 while the node uses its own topology file.
     version: u64,
     may_apply: bool,
     moving: Option<TopologyMove>,
-    /// The nodes that moves have done without.
+    /// The nodes that a rebalancing has proceeded without.
     absent: Vec<String>,
     store_bytes: u64,
     dropped: Vec<DroppedKeyspace>,
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let running = RunningTopology::ask(&args.reach);
     let output = Output::new(args.printing.format);
@@ -87,17 +86,18 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
             }
         }
     };
-    told(output.either(&json, &text), code)
+    code_after_printing(output.either(&json, &text), code)
 }
 
-/// A topology file. It is read once, since it may be a pipe; what its numbers of nodes mean depends on the cluster.
+/// A topology file. It is read only once, because it may be a pipe. It is kept as text, because node counts in it can be resolved
+/// to nodes only with the cluster's help.
 struct File<'a> {
     path: &'a Path,
     text: String,
 }
 
 impl File<'_> {
-    /// Says what is wrong with it before any node is asked, by the lines of the user's file.
+    /// Reads and validates the file before any node is contacted, so that errors refer to lines of the user's file.
     fn read(path: &Path) -> Result<File<'_>, Failure> {
         let text = TopologySpec::text_of(path).map_err(wrong)?;
         match TopologySpec::from_text(path, &text) {
@@ -111,7 +111,7 @@ impl File<'_> {
     }
 }
 
-/// A file, or else the topology that runs, and single values on top.
+/// The requested topology: a file, or else the current topology, with single values overridden.
 struct TargetTopology<'a> {
     file: Option<File<'a>>,
     set: &'a [String],
@@ -128,7 +128,7 @@ impl TargetTopology<'_> {
         })
     }
 
-    /// The request for this topology. The node that receives the request puts nodes in place of numbers.
+    /// The request for this topology. The node that receives the request resolves node counts to nodes.
     fn request(&self) -> ApplyTopologyRequest {
         let file = self.file.as_ref().map(|it| it.text.clone());
         ApplyTopologyRequest {
@@ -139,7 +139,7 @@ impl TargetTopology<'_> {
         }
     }
 
-    /// What it comes to at one node.
+    /// Resolves the target topology against the state of one node.
     fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
         let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
@@ -167,7 +167,7 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
-            // Nodes of 0.1.0 sort the regions of a keyspace, and would refuse a file that has them so.
+            // Nodes of version 0.1.0 report a keyspace's regions in sorted order, and would reject a file that lists them in that order.
             let names = its.described.names();
             if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);
@@ -190,8 +190,8 @@ impl RunningTopology {
         newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
     }
 
-    /// A node whose file keeps it from working with the newest one.
-    fn stranger(&self) -> Result<Option<&String>, Failure> {
+    /// Finds a node whose topology file is incompatible with the newest topology.
+    fn incompatible_node(&self) -> Result<Option<&String>, Failure> {
         let (_, newest) = self.newest()?;
         for (other, theirs) in self.by_node.iter().filter(|_| newest.version == 0) {
             if newest
@@ -206,7 +206,7 @@ impl RunningTopology {
         Ok(None)
     }
 
-    /// A line for each node that did not tell.
+    /// A line for each node that did not report its topology.
     fn gaps(&self, before: &str) -> String {
         lines(
             self.unchecked
@@ -218,7 +218,7 @@ impl RunningTopology {
 
 fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
     let (one, NodeTopology { described, .. }) = running.newest()?;
-    if let Some(other) = running.stranger()? {
+    if let Some(other) = running.incompatible_node()? {
         return Err(Failure::Node(format!(
             "{other} and {one} are running with different topologies; run `hansa topology drift \
              FILE` to see which nodes need a restart"
@@ -229,7 +229,7 @@ fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
     Ok((json, file, Code::Ok))
 }
 
-/// What would change, what that takes, and the same in words.
+/// The changes, the procedure that they require, and a description of both.
 type Plan = (Vec<Change>, Procedure, String);
 
 async fn plan(
@@ -240,7 +240,7 @@ async fn plan(
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
     let wanted = asked.at(newest).map_err(wrong)?;
-    let may_apply = newest.may_apply && running.stranger()?.is_none();
+    let may_apply = newest.may_apply && running.incompatible_node()?.is_none();
     let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
         Ok((_, changes)) if may_apply && !changes.is_empty() => {
             let rejection = apply::rejection(reach, asked).await?;
@@ -322,7 +322,7 @@ fn effects_of(
 
 const NOTHING: &str = "Nothing to change.";
 
-/// What is left to do at any node that goes by its file: some may have the new one already.
+/// Plans the remaining changes for nodes that use their own topology files. Some nodes may already have the new file.
 fn plan_restarts(wanted: &TopologySpec, running: &RunningTopology) -> Result<Plan, Failure> {
     let (mut changes, mut procedure) = (BTreeSet::new(), Procedure::Nothing);
     for NodeTopology { described, .. } in running.by_node.values() {
@@ -361,7 +361,7 @@ fn drift(wanted: &TopologySpec, running: &RunningTopology) -> CommandOutput {
         groups.entry(changes).or_default().push(node);
     }
     let (mut text, mut differing) = (String::new(), Vec::new());
-    // Writing to a String can not fail.
+    // Writing to a String cannot fail.
     for (changes, nodes) in groups {
         if changes.is_empty() {
             let _ = writeln!(text, "matches the file: {}", nodes.join(", "));

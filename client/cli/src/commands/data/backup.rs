@@ -34,7 +34,6 @@ use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Output, OutputOptions};
 
-/// Runs one command.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -48,7 +47,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Bytes for people.
+/// Formats a size in human-readable units.
 pub(crate) fn size(bytes: u64) -> String {
     match bytes {
         0..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),

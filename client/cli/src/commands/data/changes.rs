@@ -20,7 +20,7 @@ use crate::terminal::output::{
 use crate::terminal::parse::word;
 use crate::terminal::text::Encoding;
 
-/// As much of a cursor's file as is read, in bytes: more than any cursor has.
+/// The maximum number of bytes to read from a cursor file. Every valid cursor is shorter.
 const FILE_BYTES_MAX: u64 = 32 << 10;
 
 /// When a change is told.
@@ -135,7 +135,7 @@ pub(super) fn start(text: &str) -> Result<Start, String> {
     let time = match text {
         "now" => return Ok(Start::Now),
         "rows" => return Ok(Start::Rows),
-        // Its version stands first.
+        // A cursor starts with its format version, which is encoded as `A`.
         _ if text.starts_with('A') => return Ok(Start::Cursor(Cursor::new(text))),
         _ => match (text.parse::<u64>(), text.parse::<Span>()) {
             (Ok(ms), _) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
@@ -179,7 +179,7 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
     while let Some(page) = stream.next().await {
         let page = match page {
             Ok(page) => page,
-            // Who has never been answered may have named the wrong cluster.
+            // Retry only after a first reply. Before that, the user may have named the wrong cluster.
             Err(error) if told.is_some() && Changes::goes_on_after(&error) => {
                 if std::mem::replace(&mut trouble, error.reason().to_owned()) != trouble {
                     output.failure(&error.into());
@@ -201,7 +201,7 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
     Ok(Code::Ok)
 }
 
-/// A stream as the options want it.
+/// Applies the options to a stream.
 fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failure> {
     let decode =
         |text: &Option<String>| args.encoding().decode(text.as_deref().unwrap_or_default());
@@ -240,7 +240,7 @@ fn in_file(path: &Path, error: &io::Error) -> Failure {
     Failure::local(format!("cursor file {}: {error}", path.display()))
 }
 
-/// The cursor of a file; `None` where there is no file.
+/// Reads a cursor from a file. Returns `None` if the file does not exist.
 fn load(path: &Path) -> io::Result<Option<Cursor>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -256,7 +256,7 @@ fn load(path: &Path) -> io::Result<Option<Cursor>> {
     }
 }
 
-/// Replaces the file as a whole, also if the machine loses power.
+/// Replaces the file atomically, even if the machine loses power.
 fn store(path: &Path, cursor: &Cursor) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
@@ -296,7 +296,7 @@ fn print(output: Output, encoding: Encoding, page: &ChangePage) -> Result<(), Fa
     bytes(text.as_bytes())
 }
 
-/// Kind, key, sort key, field and element, what it holds, region, and a word where it is not current.
+/// Formats a change as columns: kind, key, sort key, field and element, value, and region. Appends `replaced` if it is not current.
 fn line(encoding: Encoding, change: &Change) -> String {
     let field = change.field.as_ref().map(Field::parts);
     let field = field.map(|(kind, name)| format!("{kind} {}", encoding.show(name)));
@@ -366,7 +366,7 @@ fn object(change: &Change) -> Json {
     object.into()
 }
 
-/// The line behind the changes of a reply.
+/// The JSON line that follows the changes of a page.
 fn end_of(page: &ChangePage) -> Json {
     let lost = page.lost.iter().map(
         |it| json!({"region": it.region, "from_ms": it.from.map(unix_ms), "to_ms": unix_ms(it.to)}),

@@ -15,7 +15,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::connect::builder;
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{CONFLICT, Code, Failure, told};
+use crate::terminal::exit::{CONFLICT, Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style, put_bytes, receipt};
 use crate::terminal::parse::ttl;
 use crate::terminal::text::{Encoding, about};
@@ -81,7 +81,6 @@ Example:
     },
 }
 
-/// Runs one command.
 pub(crate) async fn run(
     reach: &ConnectionOptions,
     printing: OutputOptions,
@@ -105,10 +104,10 @@ pub(crate) async fn run(
                 ..ConflictsRequest::default()
             };
             let found = CollectedConflicts::by(reach, request, key.as_deref()).await?;
-            told(found.print(output, encoding), Code::Ok)
+            code_after_printing(found.print(output, encoding), Code::Ok)
         }
         ConflictsCommand::Show { id } => match one(reach, id).await? {
-            Some(conflict) => told(show(output, &conflict), Code::Ok),
+            Some(conflict) => code_after_printing(show(output, &conflict), Code::Ok),
             None => Ok(Code::No),
         },
         ConflictsCommand::Restore { id, force } => match one(reach, id).await? {
@@ -128,11 +127,11 @@ fn partition_key(encoding: Encoding, text: &str) -> Result<Vec<u8>, Failure> {
     encoding.decode(text)
 }
 
-/// What all nodes together know.
+/// The conflicts that all nodes have reported, without duplicates.
 struct CollectedConflicts {
-    /// The oldest first.
+    /// Oldest first.
     conflicts: Vec<Conflict>,
-    /// Nodes that were not asked or did not answer.
+    /// The nodes that were not queried or did not respond.
     silent: Vec<String>,
 }
 
@@ -213,7 +212,7 @@ where
             }
             if let Some(before) = known.get(&conflict.id) {
                 conflict.found_ms = conflict.found_ms.min(before.found_ms);
-                // Where it met a later winner: the row is more likely to hold that one.
+                // Keep the report with the later winner, which is more likely to be the row's current value.
                 if before.winner_etag > conflict.winner_etag {
                     continue;
                 }
@@ -227,7 +226,7 @@ where
     }
 }
 
-/// One conflict with its value. Says so when nobody has it.
+/// Fetches one conflict with its value. Prints a message if no node has it.
 async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<Conflict>, Failure> {
     let request = ConflictsRequest {
         id,
@@ -245,7 +244,7 @@ async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<Conflict>, Fai
     Ok(found)
 }
 
-/// Writes the loser back as a new write.
+/// Writes the overwritten value back as a new write.
 async fn restore(
     reach: &ConnectionOptions,
     output: Output,
@@ -276,7 +275,7 @@ async fn restore(
     };
     let written = call.level(Consistency::Strong).await;
     let written = written.map_err(|error| Failure::Call(error, CONFLICT.to_owned()))?;
-    told(
+    code_after_printing(
         restored(output, &conflict, &written).map_err(Failure::afterwards),
         Code::Ok,
     )
@@ -415,7 +414,7 @@ fn now_ms() -> u64 {
     since.map_or(0, ms)
 }
 
-/// How long ago.
+/// Formats the time that has passed since `at_ms`.
 fn ago(at_ms: u64) -> String {
     about(now_ms().saturating_sub(at_ms))
 }

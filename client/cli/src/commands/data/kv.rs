@@ -43,7 +43,7 @@ use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::text::Encoding;
 
-/// What every command here works with.
+/// The state that every `kv` subcommand uses.
 pub(crate) struct KvContext<'a> {
     pub(crate) options: &'a KvOptions,
     pub(crate) output: Output,
@@ -52,7 +52,7 @@ pub(crate) struct KvContext<'a> {
     pub(crate) stored: Option<StoredSession>,
     /// The write of an earlier command that this one repeats.
     repeats: Option<Unfinished>,
-    /// The trace that the calls belong to, as other programs of a traced script have it from their surroundings.
+    /// The trace context for the calls. It comes from the environment, so that a traced script can pass it on.
     trace: Option<String>,
 }
 
@@ -69,7 +69,6 @@ macro_rules! call {
 }
 pub(crate) use call;
 
-/// Runs one command.
 pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code, Failure> {
     let output = Output::new(options.printing.format);
     if let Some(hint) = session_hint(options, output)
@@ -102,19 +101,19 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
     let Some(stored) = &work.stored else {
         return result;
     };
-    // Also after a failure: what was learned and which numbers were used must not get lost.
+    // Store the session even after a failure, so that its observations and used request numbers are not lost.
     match (stored.store().await, result) {
         (Ok(()), result) => result,
         (Err(unstored), Ok(_) | Err(Failure::Hangup)) if writes => Err(unstored.afterwards()),
         (Err(unstored), Ok(_) | Err(Failure::Hangup)) => Err(unstored),
-        // What became of the data comes first.
+        // Report the outcome of the request first.
         (Err(unstored), Err(failure)) => {
             Err(Failure::Unstored(Box::new(failure), unstored.to_string()))
         }
     }
 }
 
-/// For people only: a session without a file ends with its command.
+/// A hint that a session without a file ends with its command. It is omitted from JSON output.
 fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
     let ends = options.level == Some(RequestedLevel::One(Consistency::Session))
         && options.session.is_none();
@@ -125,7 +124,7 @@ fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
 }
 
 impl KvCommand {
-    /// Of a single write.
+    /// The retry option, if the command is a single write.
     fn again(&self) -> Option<&RetryOption> {
         match self {
             KvCommand::Put { again, .. }
@@ -140,7 +139,7 @@ impl KvCommand {
         }
     }
 
-    /// Whether it leaves something in the cluster when it succeeds.
+    /// Whether the command modifies data.
     fn writes(&self) -> bool {
         !matches!(
             self,
@@ -228,7 +227,7 @@ impl KvContext<'_> {
         }
     }
 
-    /// The call about the field that is named, of this type.
+    /// Restricts a call to the named map field of this type.
     pub(crate) fn on_field<R>(
         &self,
         call: Call<R>,
@@ -241,7 +240,7 @@ impl KvContext<'_> {
         })
     }
 
-    /// The bytes of a row's name.
+    /// Decodes a row's key from the arguments.
     pub(crate) fn key(&self, args: &KeyArgs) -> Result<Key, Failure> {
         let sort = args.sort.as_deref().unwrap_or_default();
         Ok(Key::from((
@@ -250,7 +249,7 @@ impl KvContext<'_> {
         )))
     }
 
-    /// The bytes of a value or an element given as an argument; `-` reads standard input as it is.
+    /// Decodes a value or an element from an argument. `-` reads raw bytes from standard input.
     pub(crate) fn bytes(&self, text: &str) -> Result<Bytes, Failure> {
         if text != "-" {
             return Ok(Bytes::from(self.encoding.decode(text)?));
@@ -263,7 +262,7 @@ impl KvContext<'_> {
         Ok(Bytes::from(bytes))
     }
 
-    /// The bytes of a value from wherever it comes.
+    /// Reads a value from the argument, the file or standard input.
     pub(crate) fn value(&self, args: &ValueArgs) -> Result<Bytes, Failure> {
         match (&args.value, &args.file) {
             (Some(text), _) => self.bytes(text),
@@ -279,7 +278,7 @@ impl KvContext<'_> {
 }
 
 impl FieldKind {
-    /// How a field of this type is named.
+    /// The constructor for a field of this type.
     pub(crate) fn of(self) -> fn(Bytes) -> Field {
         match self {
             FieldKind::Register => Field::Register,
@@ -290,7 +289,7 @@ impl FieldKind {
 }
 
 impl KeyArgs {
-    /// With the sort key that stands behind the key.
+    /// Uses the positional sort key if `--sort` was not given.
     fn or_sort(mut self, sort: Option<String>) -> KeyArgs {
         self.sort = self.sort.or(sort);
         self
@@ -306,7 +305,7 @@ mod tests {
     use crate::terminal::output::Format;
 
     #[test]
-    fn a_session_without_a_file_is_hinted_at_but_not_in_json() {
+    fn session_without_a_file_gets_a_hint_except_in_json() {
         let hint = |line: &str| {
             let Command::Kv { options, .. } = Cli::parse_from(line.split(' ')).command else {
                 panic!("no kv command: {line}");

@@ -61,7 +61,7 @@ Example:
     },
 }
 
-/// Flag over environment over file over default. A node that joins by a URL has a topology of nothing.
+/// Merges the settings: flags override the environment, then the file, then the defaults. A node that joins by URL gets an empty topology.
 pub(crate) fn load(sources: [Partial; 3]) -> Result<ServerSettings, Failure> {
     let [flags, environment, file] = sources.clone();
     let joining = ServerSettings::load_joining(flags, environment, file).map_err(wrong)?;
@@ -72,15 +72,15 @@ pub(crate) fn load(sources: [Partial; 3]) -> Result<ServerSettings, Failure> {
     )
 }
 
-/// What is wrong with settings, as a command says it.
+/// Converts a settings error to a command failure.
 pub(crate) fn wrong(error: impl Display) -> Failure {
     Failure::local(error.to_string())
 }
 
-/// What flags, environment and file say, in this order.
+/// Reads the settings from the flags, the environment and the file, in this order.
 pub(crate) fn sources(args: &NodeArgs) -> Result<[Partial; 3], Failure> {
     let flags = Partial::flags(args.flags()).map_err(wrong)?;
-    // A variable that is no text can be no setting of ours.
+    // A variable that is not valid Unicode cannot be a Hansa setting.
     let text = |value: OsString| Some(value.into_string().ok()?.trim().to_owned());
     let variables = std::env::vars_os();
     let variables =
@@ -109,7 +109,7 @@ pub(crate) fn check_certs(settings: &Settings) -> Result<(), Failure> {
     verified.map_err(wrong)
 }
 
-/// Whether the key provider answers, and whether subjects' keys outlive a lost disk: they are in no backup.
+/// Checks that the key provider responds, and that subjects' keys would survive the loss of a disk. Backups do not contain them.
 fn check_keys(settings: &Settings) -> Result<(), Failure> {
     let keys = settings
         .topology
@@ -130,10 +130,9 @@ fn check_keys(settings: &Settings) -> Result<(), Failure> {
         .keys
         .as_ref()
         .and_then(|it| it.wrap(&fresh_secret()).err());
-    none_of(few.chain(away.map(|it| it.to_string())).collect())
+    fail_if_any(few.chain(away.map(|it| it.to_string())).collect())
 }
 
-/// Runs one command.
 pub(crate) fn run(
     printing: OutputOptions,
     command: ConfigCommand,
@@ -180,7 +179,7 @@ pub(crate) fn run(
     Ok(Code::Ok)
 }
 
-/// Checks what can be without the topology, which the node has from the cluster.
+/// Runs the checks that do not need the topology, which a joining node fetches from the cluster.
 fn check_joining(output: Output, url: &str, complete: &ServerSettings) -> Result<Code, Failure> {
     Joiner::new(url, complete)?;
     let settings = &complete.node;
@@ -195,7 +194,7 @@ fn check_joining(output: Output, url: &str, complete: &ServerSettings) -> Result
     Ok(Code::Ok)
 }
 
-/// Finds variables that are meant for us and that nothing reads: as a rule they are misspelt.
+/// Reports `HANSA_` variables that nothing reads. They are usually misspelled.
 fn check_variables(root_command: &clap::Command) -> Result<(), Failure> {
     let mut known: BTreeSet<String> = FIELDS.map(|field| field.environment.to_owned()).into();
     known.extend(
@@ -212,7 +211,7 @@ fn check_variables(root_command: &clap::Command) -> Result<(), Failure> {
     }
     variables_of(root_command, &mut known);
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let ours = |name: &String| name.starts_with("HANSA_") && !is_of_a_service(name);
+    let ours = |name: &String| name.starts_with("HANSA_") && !is_kubernetes_service_variable(name);
     let unknown = names.filter(|name| ours(name) && !known.contains(name));
     let wrong: Vec<String> = unknown
         .map(|name| {
@@ -223,14 +222,14 @@ fn check_variables(root_command: &clap::Command) -> Result<(), Failure> {
             format!("unknown environment variable {name}; did you mean {near}?")
         })
         .collect();
-    none_of(wrong)
+    fail_if_any(wrong)
 }
 
 fn likeness(name: &str, other: &str) -> f64 {
     strsim::jaro(name, other)
 }
 
-/// All variables that a command or one below it reads.
+/// Collects the environment variables that a command or its subcommands read.
 fn variables_of(command: &clap::Command, found: &mut BTreeSet<String>) {
     let read = command
         .get_arguments()
@@ -241,15 +240,15 @@ fn variables_of(command: &clap::Command, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Kubernetes tells every container the addresses of services: HANSA_SERVICE_HOST, HANSA_PORT_7101_TCP_ADDR.
-fn is_of_a_service(name: &str) -> bool {
+/// Whether Kubernetes set this variable to describe a service, as with HANSA_SERVICE_HOST or HANSA_PORT_7101_TCP_ADDR.
+fn is_kubernetes_service_variable(name: &str) -> bool {
     name.contains("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || name.ends_with("_PORT")
         || name.contains("_TCP")
 }
 
-/// Finds IPv6 addresses that no peer can dial, since nothing tells their last part from the port.
+/// Reports IPv6 addresses without brackets. Peers cannot dial them, because the last group is indistinguishable from a port.
 fn check_addresses(settings: &Settings) -> Result<(), Failure> {
     let of_nodes = settings.topology.nodes().flat_map(|(_, node)| {
         let peer = (
@@ -276,23 +275,23 @@ fn check_addresses(settings: &Settings) -> Result<(), Failure> {
             )
         })
     });
-    none_of(wrong.collect())
+    fail_if_any(wrong.collect())
 }
 
-/// Fails with everything that is wrong, if anything is.
-fn none_of(wrong: Vec<String>) -> Result<(), Failure> {
+/// Fails with all the problems, if there are any.
+fn fail_if_any(wrong: Vec<String>) -> Result<(), Failure> {
     match wrong.is_empty() {
         true => Ok(()),
         false => Err(Failure::local(wrong.join("\n"))),
     }
 }
 
-/// Whether the node may use what lies in its data directory, as its start would find.
+/// Checks that the data directory belongs to this node, as the node does at startup.
 fn check_data(settings: &ServerSettings) -> Result<(), Failure> {
     let wrong = |error: String| Failure::local(error);
     let dir = &settings.node.data_dir;
     let found = match Identity::read(&dir.join("identity")) {
-        // As a rule the node runs as another user than who checks: its start will tell.
+        // The node often runs as a different user than this check. It checks the directory itself at startup.
         Err(IdentityError::Io { path, source, .. }) => {
             eprintln!(
                 "note: the data directory was not checked: cannot read {}: {source}",
@@ -312,7 +311,7 @@ fn check_data(settings: &ServerSettings) -> Result<(), Failure> {
     fits.map_err(|error| wrong(error.to_string()))
 }
 
-/// Name, text and origin of a setting.
+/// A setting's name, value and origin.
 type SettingWithOrigin = (&'static str, String, Origin);
 
 fn show(output: Output, sources: [Partial; 3]) -> Result<(), Failure> {
@@ -331,7 +330,7 @@ fn show(output: Output, sources: [Partial; 3]) -> Result<(), Failure> {
     output.rows(&["setting", "value", "origin"], &rows)
 }
 
-/// Writes both files, or neither if one is there already.
+/// Writes both files, or neither if one of them already exists.
 fn init(output: Output, directory: &Path) -> Result<(), Failure> {
     let failed =
         |path: &Path, error: std::io::Error| Failure::local(format!("{}: {error}", path.display()));

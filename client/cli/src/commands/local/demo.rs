@@ -155,11 +155,10 @@ const BUILD_NOTE: &str = if cfg!(debug_assertions) {
     ""
 };
 
-/// Runs the demo until it is done or a signal comes. When it returns no process of it is left.
+/// Runs the demo until it finishes or receives a signal. All its child processes have exited when this returns.
 pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
     if args.smoke && args.engine == "memory" {
-        // The story kills a node and wants its data back, and a node without its data never votes
-        // again: the checks would fail for a reason that is none.
+        // The smoke test kills a node and expects its data to survive. With the memory engine, the checks would fail spuriously.
         let advice = "--smoke kills a node and checks that its data survives, which the memory engine \
              cannot do; use --engine fjall or --engine sled";
         return Err(Failure::local(advice));
@@ -175,7 +174,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
         outcome = play(&mut cluster, &args) => outcome,
         () = signals.next() => Ok(interrupted(&args)),
     };
-    // Logs and data of a run that went wrong are worth more than the space they take.
+    // Keep the logs and data of a failed run for diagnosis.
     if !matches!(outcome, Ok(Code::Ok)) {
         cluster.files.keep();
         eprintln!(
@@ -189,7 +188,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Code, Failure> {
     outcome.map_err(|error| Failure::Node(format!("{error:#}")))
 }
 
-/// How a demo ends that was told to: a spectator has seen enough, a judge has not.
+/// The exit code after a signal. Interrupting the live view is normal, but an interrupted test or benchmark has failed.
 fn interrupted(args: &DemoArgs) -> Code {
     if args.smoke || args.bench_strong {
         eprintln!("interrupted before all checks had finished");
@@ -233,7 +232,7 @@ impl Signals {
         ]))
     }
 
-    /// Returns at the next signal.
+    /// Waits for the next signal.
     async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {
@@ -263,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_has_a_default() {
+    fn every_option_has_a_default() {
         let args = parse(&[]).unwrap();
         assert_eq!((args.nodes_per_region, args.port_base), (1, 7100));
         assert_eq!(args.engine, "fjall");
@@ -271,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn smoke_wants_an_engine_that_keeps_data() {
+    async fn smoke_test_requires_a_durable_engine() {
         let args = parse(&["--smoke", "--engine", "memory"]).unwrap();
         let failure = run(args).await.unwrap_err();
         assert_eq!(failure.code(), Code::Usage);
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read_and_may_be_repeated() {
+    fn list_options_are_parsed_and_may_be_repeated() {
         let args = parse(&[
             "--rtt",
             "us-east:eu-central=20,us-east:ap-northeast=40",
@@ -293,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_words() {
+    fn invalid_options_are_rejected_with_an_explanation() {
         for (arguments, part) in [
             (&["--nodes-per-region", "6"][..], "1..=5"),
             (&["--engine", "files"], "fjall, sled, memory"),

@@ -19,8 +19,8 @@ use crate::terminal::exit::Failure;
 /// The tracing target. Log filters name it, so it does not follow the module path.
 const LOG_TARGET: &str = "hansa::join";
 
-/// How often the others are told. One word may be lost before they forget this node.
-const TOLD_EVERY: Duration = JOINING_KEPT_FOR
+/// How often this node announces itself. The interval is short enough that a lost announcement does not make the cluster forget it.
+const ANNOUNCE_INTERVAL: Duration = JOINING_KEPT_FOR
     .checked_div(5)
     .expect("no division by zero");
 
@@ -35,7 +35,7 @@ pub(crate) struct Joiner {
 }
 
 impl Joiner {
-    /// The one that these settings describe.
+    /// Creates the joiner for the node that these settings describe.
     pub(crate) fn new(url: &str, settings: &ServerSettings) -> Result<Joiner, Failure> {
         let own = &settings.node;
         let address = |listen: SocketAddr| match &own.advertise {
@@ -68,14 +68,14 @@ impl Joiner {
         })
     }
 
-    /// The topology file of this node, which is fetched if it is not there. Waits while nobody answers.
+    /// Returns the path of this node's topology file, and fetches the file if it is missing. Retries until a node responds.
     pub(crate) async fn topology_file(&self) -> Result<PathBuf, Failure> {
         let path = fetched_file(&self.data_dir);
         if path.exists() {
             return Ok(path);
         }
         let reply = loop {
-            match self.tell(&self.url).await {
+            match self.announce(&self.url).await {
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -83,7 +83,7 @@ impl Joiner {
                     ) =>
                 {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot fetch the topology from the cluster yet; retrying");
-                    tokio::time::sleep(TOLD_EVERY).await;
+                    tokio::time::sleep(ANNOUNCE_INTERVAL).await;
                 }
                 reply => break reply.map_err(|it| Failure::local(format!("--join: {it}")))?,
             }
@@ -97,13 +97,14 @@ impl Joiner {
         Ok(path)
     }
 
-    /// Refuses a topology that an earlier start has fetched from another cluster. This one would take the node and wait for it for ever.
+    /// Rejects a topology file that an earlier run fetched from a different cluster. Otherwise the cluster at the URL would add
+    /// this node and wait for it forever.
     pub(crate) async fn check_cluster(&self, fetched: &Settings) -> Result<(), Failure> {
         if is_kept(&self.data_dir) {
             return Ok(());
         }
         let ours = &fetched.topology.cluster_id;
-        match self.tell(&self.url).await {
+        match self.announce(&self.url).await {
             Ok(reply) if reply.cluster_id != *ours => Err(Failure::local(format!(
                 "--join: {} belongs to cluster `{}`, but the data directory {} was initialized \
                  for cluster `{ours}`; correct the URL, or give this node an empty data directory",
@@ -115,7 +116,7 @@ impl Joiner {
         }
     }
 
-    /// The text of a topology that has this node.
+    /// Builds the text of a topology file that includes this node.
     fn file_of(&self, reply: &TopologyReply) -> Result<String, Failure> {
         let NodeInfo {
             name,
@@ -190,15 +191,15 @@ impl Joiner {
         })
     }
 
-    /// The region and the addresses that a topology has for this node.
+    /// Finds this node's region and addresses in a topology.
     fn listed_in<'a>(&self, reply: &'a TopologyReply) -> Option<(&'a String, &'a NodeInfo)> {
         let regions = reply.regions.iter();
         let mut nodes = regions.flat_map(|region| region.nodes.iter().map(|it| (&region.name, it)));
         nodes.find(|(_, it)| it.name == self.node.name)
     }
 
-    /// Tells all nodes again and again, until this one has a configuration: an operator may ask any of them to add it.
-    pub(crate) async fn keep_telling(self, settings: Settings) {
+    /// Announces this node to all other nodes periodically, until it has a configuration. An operator may ask any of them to add it.
+    pub(crate) async fn keep_announcing(self, settings: Settings) {
         let others = settings
             .topology
             .nodes()
@@ -206,8 +207,8 @@ impl Joiner {
         let mut addresses: Vec<String> = others.map(|(_, it)| it.client_address.clone()).collect();
         let mut said = String::new();
         while !is_kept(&self.data_dir) {
-            let next = tokio::time::sleep(TOLD_EVERY);
-            let news = match self.tell_all(&addresses).await {
+            let next = tokio::time::sleep(ANNOUNCE_INTERVAL);
+            let news = match self.announce_to_all(&addresses).await {
                 Ok(reply) => {
                     let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
                     let others = nodes.filter(|it| it.name != self.node.name);
@@ -243,15 +244,15 @@ impl Joiner {
         }
     }
 
-    /// The newest topology that any of them tells, or else why the node at the URL does not.
-    async fn tell_all(&self, addresses: &[String]) -> Result<TopologyReply, Error> {
-        let mut telling = JoinSet::new();
+    /// Announces this node to all addresses. Returns the newest topology in the replies, or else the error from the node at the URL.
+    async fn announce_to_all(&self, addresses: &[String]) -> Result<TopologyReply, Error> {
+        let mut announcements = JoinSet::new();
         let urls = addresses.iter().map(|it| url_of(it, self.certs.is_some()));
         for url in urls.filter(|it| *it != self.url) {
             let joiner = self.clone();
-            telling.spawn(async move { joiner.tell(&url).await });
+            announcements.spawn(async move { joiner.announce(&url).await });
         }
-        let (first, others) = tokio::join!(self.tell(&self.url), telling.join_all());
+        let (first, others) = tokio::join!(self.announce(&self.url), announcements.join_all());
         let told = others
             .into_iter()
             .flatten()
@@ -260,13 +261,13 @@ impl Joiner {
             .map_or(first, Ok)
     }
 
-    async fn tell(&self, url: &str) -> Result<TopologyReply, Error> {
-        let admin = Admin::connect_with(url, self.certs.as_ref(), TOLD_EVERY).await?;
+    async fn announce(&self, url: &str) -> Result<TopologyReply, Error> {
+        let admin = Admin::connect_with(url, self.certs.as_ref(), ANNOUNCE_INTERVAL).await?;
         admin.join(&self.region, self.node.clone()).await
     }
 }
 
-/// Whether an address is one that only this machine reaches.
+/// Whether an address is reachable only from this machine.
 fn is_local(address: &str) -> bool {
     address.starts_with("localhost:")
         || address

@@ -18,9 +18,9 @@ mod tests {
 
     use super::*;
 
-    /// `HANSA_REWRITE=1 cargo test -p hansa monitoring` writes down what is printed now.
+    /// Run `HANSA_REWRITE=1 cargo test -p hansa monitoring` to regenerate the files.
     #[test]
-    fn deploy_has_what_is_printed() {
+    fn deploy_files_match_the_generated_output() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
         for (name, text) in [
             ("prometheus/hansa-alerts.yaml", alerts()),
@@ -38,7 +38,7 @@ mod tests {
         }
     }
 
-    /// Words that begin as our metrics do, without what Prometheus adds to histograms.
+    /// Extracts the Hansa metric names from a text, without the suffixes that Prometheus adds to histograms.
     fn metrics_in(text: &str) -> Vec<String> {
         let word = |it: char| !(it.is_ascii_alphanumeric() || it == '_');
         let words = text.split(word).filter(|it| it.starts_with("hansa_"));
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn only_metrics_that_there_are_are_asked_for() {
+    fn alerts_and_dashboard_query_only_existing_metrics() {
         // A test of `hansa-sink` checks that this page lists its metrics.
         let sinks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/build/sinks.md");
         let of_sinks = metrics_in(&std::fs::read_to_string(sinks).unwrap());

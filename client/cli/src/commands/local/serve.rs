@@ -36,8 +36,8 @@ pub(crate) struct ServeArgs {
     pub(crate) parent_pipe: bool,
 }
 
-/// Serves until SIGTERM or SIGINT, then stops in bounded time. A second signal ends the process at
-/// once: what was acknowledged is durable already.
+/// Serves until SIGTERM or SIGINT, then stops within a bounded time. A second signal exits immediately, which is safe because
+/// acknowledged writes are already durable.
 pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     if !cfg!(debug_assertions) && std::env::var_os(NEXT_VERSION).is_some() {
         let why = format!(
@@ -88,7 +88,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     }
 }
 
-/// The settings with the topology of the node at a URL. From then on the cluster is told that this node waits, as long as it does.
+/// Fetches the topology from the node at the join URL, and returns the complete settings. Also starts announcing that this node is
+/// waiting to join.
 async fn join(
     joiner: Joiner,
     [flags, environment, file]: [Partial; 3],
@@ -100,14 +101,14 @@ async fn join(
     let mut settings = ServerSettings::load(flags, environment, file).map_err(wrong)?;
     settings.node.is_fetched = true;
     joiner.check_cluster(&settings.node).await?;
-    tokio::spawn(joiner.keep_telling(settings.node.clone()));
+    tokio::spawn(joiner.keep_announcing(settings.node.clone()));
     Ok(settings)
 }
 
-/// Breaks the rule that the variable `HANSA_MUTANT` names, if it is set.
+/// Enables the mutant that the variable `HANSA_MUTANT` names, if it is set.
 ///
 /// # Errors
-/// When there is no such rule: names all.
+/// If there is no such mutant. The error lists all mutants.
 #[cfg(feature = "mutants")]
 fn break_a_rule() -> Result<(), Failure> {
     let Some(name) = std::env::var_os("HANSA_MUTANT") else {
@@ -118,7 +119,7 @@ fn break_a_rule() -> Result<(), Failure> {
 }
 
 /// Waits for SIGTERM or SIGINT.
-pub(crate) async fn told_to_stop() -> Result<(), Failure> {
+pub(crate) async fn wait_for_stop_signal() -> Result<(), Failure> {
     let (mut terminate, mut interrupt) = signals()?;
     either(&mut terminate, &mut interrupt).await;
     Ok(())

@@ -13,17 +13,17 @@ use tokio::time::sleep;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::parse::duration;
 
-/// How often it is looked whether a name stands for another address now.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// How often the target's host name is resolved again.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A link that takes its time.
+/// The addresses and the delay of one link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LinkSpec {
-    /// What is dialled instead of the target.
+    /// The address to dial instead of the target.
     pub(crate) listen: SocketAddr,
-    /// host:port.
+    /// The target, as `host:port`.
     pub(crate) target: String,
-    /// For a word and its answer.
+    /// The total delay of both directions.
     pub(crate) round_trip: Duration,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct WanArgs {
     pub(crate) links: Vec<LinkSpec>,
 }
 
-/// Keeps all links until the process ends.
+/// Runs all links until the process exits.
 pub(crate) async fn run(args: WanArgs) -> Result<Code, Failure> {
     let mut links = JoinSet::new();
     for distance in args.links {
@@ -72,11 +72,11 @@ pub(crate) async fn run(args: WanArgs) -> Result<Code, Failure> {
             Ok(failure) => Err(failure),
             Err(error) => Err(Failure::local(format!("a simulated WAN link failed: {error}"))),
         },
-        told = super::serve::told_to_stop() => told.map(|()| Code::Ok),
+        told = super::serve::wait_for_stop_signal() => told.map(|()| Code::Ok),
     }
 }
 
-/// A link to whatever address the name stands for now: a container may be there later than we, and come back with another one.
+/// Runs a link that follows the target's current address. A container may start after this proxy, or restart with a new address.
 async fn keep(distance: LinkSpec) -> Failure {
     let mut link = None;
     loop {
@@ -84,14 +84,15 @@ async fn keep(distance: LinkSpec) -> Failure {
             Ok(link) => link,
             Err(failure) => return failure,
         };
-        sleep(LOOK_EVERY).await;
+        sleep(RESOLVE_INTERVAL).await;
     }
 }
 
 /// A link, and the address that it leads to.
 type ResolvedLink = (SocketAddr, Link);
 
-/// Looks once where the name leads, and links to there. The link that there is stays if it does already, or if the name leads nowhere.
+/// Resolves the target once, and returns a link to that address. Keeps the existing link if the address is unchanged or the name
+/// does not resolve.
 async fn follow(
     distance: &LinkSpec,
     link: Option<ResolvedLink>,
@@ -108,7 +109,7 @@ async fn follow(
     let Some(address) = found.first().copied().filter(|_| !stands) else {
         return Ok(link);
     };
-    // Its port must be free for the next one.
+    // Free the port for the new link.
     if let Some((_, old)) = link {
         old.shutdown().await;
     }
@@ -129,10 +130,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_word_and_its_answer_take_the_round_trip() {
+    async fn link_delays_a_request_and_its_reply_by_the_round_trip_time() {
         let far = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = far.local_addr().unwrap().to_string();
-        // Below the ports that the system gives out by itself.
+        // Use a port below the ephemeral range.
         let free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
         let port = (31_000..32_000).find(free).unwrap();
         let listen = SocketAddr::from(([127, 0, 0, 1], port));
@@ -150,7 +151,7 @@ mod tests {
             caller
         });
         let mut near = TcpStream::connect(listen).await.unwrap();
-        // Looking again leaves it as it is, with what goes through it.
+        // Resolving again keeps the link and its connections.
         let link = follow(&distance, link).await.unwrap();
         let began = Instant::now();
         near.write_u8(7).await.unwrap();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_read_or_refused() {
+    fn link_specs_are_parsed_and_validated() {
         let link: LinkSpec = "0.0.0.0:7212=eu-central:7201@90ms".parse().unwrap();
         assert_eq!(link.target, "eu-central:7201");
         assert_eq!(link.round_trip, Duration::from_millis(90));

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{EndpointReply, ask_statuses, cluster_health};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Format, Output};
 use crate::terminal::parse::ttl;
 
@@ -47,14 +47,14 @@ pub(crate) struct CheckArgs {
     pub(crate) reach: ConnectionOptions,
 }
 
-/// Asks all endpoints at once.
+/// Queries all endpoints concurrently, and prints the verdict.
 pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
     let answers = ask_statuses(&args.reach).await;
     let refuses = |(_, answer): &EndpointReply<StatusReply>| match answer {
         Err(error) if error.reason() == "UNAUTHENTICATED" => Some(error.clone()),
         _ => None,
     };
-    // That is no verdict on the cluster.
+    // If every endpoint rejects the request, the cluster's health is unknown.
     let refused: Option<Vec<Error>> = answers.iter().map(refuses).collect();
     if let Some(error) = refused.and_then(|all| all.into_iter().next()) {
         return Err(error.into());
@@ -70,13 +70,13 @@ pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
         Severity::Warning => Code::WARNING,
         _ => Code::CRITICAL,
     };
-    told(output::bytes(text.as_bytes()), code)
+    code_after_printing(output::bytes(text.as_bytes()), code)
 }
 
-/// Says why nothing was found out, where a monitoring system reads it: that is no verdict on the cluster.
+/// Reports that the check could not run, in the monitoring system's format. This does not imply that the cluster is unhealthy.
 pub(crate) fn unchecked(format: CheckFormat, failure: &Failure) -> Code {
     let text = match format {
-        // The whole message is one line: the first one counts.
+        // Put the whole message on one line, because Nagios uses the first line as the status.
         CheckFormat::Nagios => {
             let words = failure.to_string().replace('|', "/");
             let words: Vec<&str> = words.split_whitespace().collect();
@@ -91,12 +91,12 @@ pub(crate) fn unchecked(format: CheckFormat, failure: &Failure) -> Code {
             String::new()
         }
     };
-    // Whoever has closed the output does not read why either.
+    // If the output is closed, the error cannot be reported either.
     let _ = output::bytes(text.as_bytes());
     Code::UNCHECKED
 }
 
-/// One line with performance data, then what is wrong, a line each (Monitoring Plugins Development Guidelines).
+/// Formats one line with performance data, then one line per problem (Monitoring Plugins Development Guidelines).
 fn nagios(health: &Health) -> String {
     let mut text = format!(
         "HANSA {} - {} | regions={};;;0;{} nodes={};;;0;{}\n",
@@ -108,13 +108,13 @@ fn nagios(health: &Health) -> String {
         health.nodes,
     );
     for (severity, what) in &health.findings {
-        // What stands behind a bar would be read as performance data.
+        // Text after a `|` would be parsed as performance data.
         text += &format!("{}: {}\n", severity.name(), what.replace('|', "/"));
     }
     text
 }
 
-/// For the textfile collector of the node exporter.
+/// Formats the result for the textfile collector of the Prometheus node exporter.
 fn prometheus(health: &Health) -> String {
     let spare = health.spare_regions().map_or(-1.0, |spare| spare as f64);
     let mut text = String::new();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plugins_first_line_has_verdict_and_figures() {
+    fn nagios_first_line_has_the_verdict_and_performance_data() {
         let expected = "HANSA WARNING - 2 of 3 regions are up: strong requests will fail if one more region \
              is lost | regions=2;;;0;3 nodes=2;;;0;3\n\
              WARNING: a cannot reach b / c\n";
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_the_command_is_no_verdict_on_the_cluster() {
+    fn a_failed_command_is_not_reported_as_an_unhealthy_cluster() {
         let failure = Failure::local("two lines\nand a | bar");
         for format in [
             CheckFormat::Nagios,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn json_says_the_same() {
+    fn json_output_has_the_same_verdict() {
         let value: serde_json::Value = serde_json::from_str(&json(&one_lost())).unwrap();
         assert_eq!(value["severity"], "warning");
         assert_eq!(value["findings"][0]["message"], "a cannot reach b | c");

@@ -10,10 +10,10 @@ use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{ask_all, unanswered};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output;
 
-/// What is left out with `--redact`, wherever it stands. Why a node did not answer begins with its address.
+/// The fields that `--redact` hides, at any depth. They include connection errors, which start with the node's address.
 const PRIVATE: [&str; 5] = [
     "cluster_id",
     "peer_address",
@@ -41,15 +41,15 @@ pub(crate) struct DebugArgs {
     pub(crate) reach: ConnectionOptions,
 }
 
-/// What one node says.
+/// The diagnostics of one node.
 type NodeDiagnostics = (StatusReply, TopologyReply, RepairReply, String);
 
-/// Asks all endpoints at once, and writes a file for each.
+/// Queries all endpoints concurrently, and writes a file for each.
 pub(crate) async fn run(args: &DebugArgs) -> Result<Code, Failure> {
     let answers = ask_all(&args.reach, |admin| async move {
         let (status, topology) = (admin.status().await?, admin.topology().await?);
         let repair = admin.repair(RepairStart::Unspecified).await?;
-        // They may be too many for one answer.
+        // The metrics may be too large for one reply.
         let metrics = admin.metrics().await;
         let metrics = metrics
             .unwrap_or_else(|error| format!("# the metrics could not be read: {}", error.reason()));
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: &DebugArgs) -> Result<Code, Failure> {
         0 => Code::Unreachable,
         _ => Code::Ok,
     };
-    told(output::bytes(text.as_bytes()), code)
+    code_after_printing(output::bytes(text.as_bytes()), code)
 }
 
 fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
@@ -102,7 +102,7 @@ fn describe(
     }))
 }
 
-/// Without the rows that differed: they have keys.
+/// Removes the rows that differed from a repair report, because they contain user keys.
 fn shown(mut repair: Json) -> Json {
     let pairs = repair["pairs"].as_array_mut().into_iter().flatten();
     for pair in pairs.filter_map(Json::as_object_mut) {
@@ -135,9 +135,9 @@ mod tests {
 
     use super::*;
 
-    /// The demo, by which the rest of the schema is tested, neither moves nor drops anything, and nobody joins it.
+    /// Other tests check the schema against the demo, which has no rebalancing, dropped keyspaces or joining nodes.
     #[test]
-    fn a_move_and_a_dropped_keyspace_are_as_described() {
+    fn rebalancing_and_dropped_keyspaces_match_the_schema() {
         let topology = TopologyReply {
             digest: "0".repeat(32),
             moving: Some(TopologyMove {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_key_is_in_it_and_no_address_if_told() {
+    async fn diagnostics_omit_keys_and_redaction_omits_addresses() {
         let row = RepairRow {
             key: "secret".into(),
             ..RepairRow::default()

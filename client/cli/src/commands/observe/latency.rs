@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, ask_statuses};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::micros;
 
@@ -29,23 +29,23 @@ pub(crate) struct LatencyArgs {
     pub(crate) printing: OutputOptions,
 }
 
-/// Round trips between regions, of the nearest two nodes; from a region to itself there is none.
+/// The round-trip times between regions, each measured between the closest pair of nodes. It is zero within a region.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct RoundTripMatrix {
     pub(crate) regions: Vec<String>,
     times: BTreeMap<(String, String), Duration>,
-    /// Regions that answer nobody; they count for majorities.
+    /// The regions that are treated as unreachable. They still count toward the size of a majority.
     lost: BTreeSet<String>,
 }
 
-/// Asks all endpoints at once.
+/// Queries all endpoints concurrently, and prints the matrix.
 pub(crate) async fn run(args: &LatencyArgs) -> Result<Code, Failure> {
     let mut matrix = RoundTripMatrix::default();
-    // One that answers knows the way to all others.
+    // One reply is enough, because each node knows the round-trip times to all other regions.
     for reply in answered(ask_statuses(&args.reach).await)? {
         matrix.add(&reply);
     }
-    told(matrix.print(Output::new(args.printing.format)), Code::Ok)
+    code_after_printing(matrix.print(Output::new(args.printing.format)), Code::Ok)
 }
 
 impl RoundTripMatrix {
@@ -57,7 +57,7 @@ impl RoundTripMatrix {
             }
         }
         let others = reply.peers.iter().filter(|it| it.region != reply.region);
-        // The last measurement stays, also of a way that is cut.
+        // Skip unreachable peers, because a node keeps reporting its last measurement for them.
         for peer in others.filter(|it| it.reachable) {
             if let Some(time) = peer.rtt_us.map(Duration::from_micros) {
                 let way = (reply.region.clone(), peer.region.clone());
@@ -65,7 +65,7 @@ impl RoundTripMatrix {
                 *known = (*known).min(time);
             }
         }
-        // As the nodes of other regions told it.
+        // Add the times that this node has learned from other regions.
         for trip in &reply.trips {
             let way = (trip.from.clone(), trip.to.clone());
             let time = Duration::from_micros(trip.rtt_us);
@@ -73,7 +73,7 @@ impl RoundTripMatrix {
         }
     }
 
-    /// As one of both ends measured it; `None` when it is not known, or one of them is lost.
+    /// The round-trip time as measured by either region. `None` if it is unknown or one of the regions is lost.
     pub(crate) fn between(&self, from: &str, to: &str) -> Option<Duration> {
         if self.lost.contains(from) || self.lost.contains(to) {
             return None;
@@ -85,12 +85,12 @@ impl RoundTripMatrix {
         way(from, to).or_else(|| way(to, from)).copied()
     }
 
-    /// As if a region answered nobody any more.
+    /// Treats a region as unreachable.
     pub(crate) fn lose(&mut self, region: &str) {
         self.lost.insert(region.to_owned());
     }
 
-    /// As if there were one more region, so far away from the others, in their order.
+    /// Adds a hypothetical region. `times` has its round-trip times to the existing regions, in their order.
     pub(crate) fn found(&mut self, region: &str, times: &[Duration]) {
         for (to, time) in self.regions.iter().zip(times) {
             self.times.insert((region.to_owned(), to.clone()), *time);
@@ -98,15 +98,15 @@ impl RoundTripMatrix {
         self.regions.push(region.to_owned());
     }
 
-    /// The way to the nearest of these regions.
+    /// The nearest of these regions, and the round-trip time to it.
     pub(crate) fn nearest(&self, from: &str, of: &[String]) -> Option<(&str, Duration)> {
         let of = self.regions.iter().filter(|it| of.contains(it));
         let ways = of.filter_map(|to| Some((to.as_str(), self.between(from, to)?)));
         ways.min_by_key(|(_, time)| *time)
     }
 
-    /// The round trip to the nearest majority of these regions, which is what a settled strong read takes; from elsewhere it is asked of
-    /// the nearest of them.
+    /// The round-trip time to the nearest majority of these regions, which is the latency of an uncontended strong read. A request
+    /// from any other region first travels to the nearest of these regions.
     pub(crate) fn strong_read(&self, from: &str, of: &[String]) -> Option<Duration> {
         let (at, there) = self.nearest(from, of)?;
         let mut times: Vec<Duration> = of.iter().filter_map(|to| self.between(at, to)).collect();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn one_end_is_enough_and_the_nearest_nodes_count() {
+    fn matrix_uses_the_closest_nodes_and_measurements_from_either_side() {
         let mut matrix = RoundTripMatrix::default();
         matrix.add(&says(
             "us",
@@ -199,10 +199,10 @@ mod tests {
         let all = matrix.regions.clone();
         assert_eq!(matrix.strong_read("us", &all), Some(ms(90)));
         assert_eq!(matrix.strong_read("ap", &all), Some(ms(150)));
-        // Only eu holds it, which ap does not know the way to.
+        // Only eu holds the keyspace, and the time from ap to eu is unknown.
         assert_eq!(matrix.strong_read("us", &all[1..2]), Some(ms(90)));
         assert_eq!(matrix.strong_read("ap", &all[1..2]), None);
-        // Until somebody tells.
+        // The time becomes known when another node reports it.
         let trip = |from: &str, to: &str, ms: u64| RegionTrip {
             from: from.to_owned(),
             to: to.to_owned(),

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{self, ask_statuses, cluster_health};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style};
 use crate::terminal::text::about;
 
@@ -32,7 +32,7 @@ pub(crate) struct StatusArgs {
 
 type StatusAnswer = connect::EndpointReply<StatusReply>;
 
-/// Asks all endpoints at once.
+/// Queries all endpoints concurrently, and prints their status.
 pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let answers = ask_statuses(&args.reach).await;
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<Code, Failure> {
         true => Code::Ok,
         false => Code::Unreachable,
     };
-    told(print(output, &answers), code)
+    code_after_printing(print(output, &answers), code)
 }
 
 fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {

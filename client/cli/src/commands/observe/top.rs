@@ -12,13 +12,13 @@ use tokio::time::sleep;
 use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
 use crate::connect::{answered, ask_all};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output, OutputOptions};
 use crate::terminal::parse::duration;
 use crate::terminal::text::micros;
 
 const LEVELS: [&str; 5] = ["eventual", "session", "bounded", "sla", "strong"];
-/// Clears a terminal and goes to its upper left corner.
+/// Moves the cursor to the top left corner and clears the terminal.
 const CLEAR: &[u8] = b"\x1b[H\x1b[J";
 
 #[derive(Args, Clone, Debug)]
@@ -42,10 +42,10 @@ pub(crate) struct TopArgs {
     pub(crate) printing: OutputOptions,
 }
 
-/// A node's status and samples, and when they came.
+/// A node's status and metric samples, and the time when they arrived.
 type NodeSnapshot = (StatusReply, Samples, Instant);
 
-/// What one region did at one level between two looks.
+/// The activity of one region at one level between two polls.
 #[derive(Clone, PartialEq, Debug)]
 struct LevelActivity {
     region: String,
@@ -56,7 +56,7 @@ struct LevelActivity {
     p99: Option<Duration>,
 }
 
-/// Asks all endpoints, until it is ended or, with `--once`, after one interval.
+/// Polls all endpoints until the command is interrupted, or for one interval with `--once`.
 pub(crate) async fn run(args: &TopArgs) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let mut before = look(args).await?;
@@ -70,12 +70,12 @@ pub(crate) async fn run(args: &TopArgs) -> Result<Code, Failure> {
         }
         print(output, &lines, &before)?;
         if args.once {
-            return told(Ok(()), Code::Ok);
+            return code_after_printing(Ok(()), Code::Ok);
         }
     }
 }
 
-/// By node.
+/// Fetches a snapshot from each node.
 async fn look(args: &TopArgs) -> Result<BTreeMap<String, NodeSnapshot>, Failure> {
     let asked = ask_all(&args.reach, |admin| async move {
         let (status, text) = (admin.status().await?, admin.metrics().await?);
@@ -97,13 +97,13 @@ fn lines(
 ) -> Vec<LevelActivity> {
     let mut regions: BTreeMap<&str, Samples> = BTreeMap::new();
     for (node, (status, samples, at)) in now {
-        // What somebody counted who was not asked before is not of this time.
+        // Without an earlier snapshot, a node's counters cannot be attributed to this interval.
         let Some((was, earlier, since)) = before.get(node) else {
             continue;
         };
         let new = match was.start == status.start {
             true => samples.since(earlier),
-            // It was restarted, and counts from 0 again.
+            // The node has restarted, so its counters started again from 0.
             false => samples.clone(),
         };
         let seconds = at.duration_since(*since).as_secs_f64().max(0.001);
@@ -146,7 +146,7 @@ pub(crate) fn ms(time: Option<Duration>) -> String {
     })
 }
 
-/// How far a node is behind the others at most, milliseconds.
+/// A node's highest staleness relative to any peer, in milliseconds.
 pub(crate) fn behind(status: &StatusReply) -> Option<u64> {
     status.peers.iter().filter_map(|it| it.staleness_ms).max()
 }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_shows_what_happened_between_two_looks() {
+    fn a_line_shows_the_activity_between_two_polls() {
         let begun = Instant::now();
         let later = begun + Duration::from_secs(2);
         let found = &lines(&seen(1, begun, 10, 0), &seen(1, later, 30, 2))[..];

@@ -30,7 +30,7 @@ use super::top::ms;
 use crate::connect::options::ConnectionOptions;
 use crate::connect::samples::Samples;
 use crate::connect::{answered, ask_all};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
@@ -43,39 +43,39 @@ const WRITES: [&str; 6] = [
     "compare_and_set",
     "atomic",
 ];
-/// Of a request that no other region is asked for, where none was measured.
+/// The assumed latency of a region-local request, if none has been measured.
 const LOCAL: Duration = Duration::from_millis(1);
 
-/// What all nodes that answered say together.
+/// The combined measurements of all responding nodes.
 #[derive(Debug, Default)]
 struct ClusterMeasurements {
     topology: TopologyReply,
     matrix: RoundTripMatrix,
-    /// What the nodes of each region counted together.
+    /// The summed metrics of each region's nodes.
     regions: BTreeMap<String, Samples>,
-    /// Those that requests come from.
+    /// The regions for which latencies are estimated.
     priced: BTreeSet<String>,
-    /// How far each region is behind each other one.
+    /// The staleness of each region relative to each other region.
     late: BTreeMap<String, BTreeMap<String, Duration>>,
-    /// The level that requests without one would have.
+    /// The hypothetical default level.
     level: Option<String>,
 }
 
-/// The median price of each level in one region.
+/// The median latency of each level in one region.
 #[derive(Clone, PartialEq, Debug)]
 struct LevelLatencies {
     region: String,
-    /// `None` where no region answers that holds the keyspace.
+    /// `None` if no region that holds the keyspace is reachable.
     eventual: Option<Duration>,
     session: Option<Duration>,
-    /// `None` where no majority of them does.
+    /// `None` if a majority of the keyspace's regions is not reachable.
     strong: Option<Duration>,
-    /// What one keyspace's requests took there until now, all levels together.
+    /// The measured latency of the keyspace's requests in this region, over all levels.
     now: Option<Duration>,
 }
 
 impl LevelLatencies {
-    /// That of this level.
+    /// The latency of this level.
     fn at(&self, level: &str) -> Option<Duration> {
         match level {
             "eventual" => self.eventual,
@@ -85,7 +85,7 @@ impl LevelLatencies {
     }
 }
 
-/// Asks all endpoints at once.
+/// Queries all endpoints concurrently.
 async fn look(reach: &ConnectionOptions) -> Result<ClusterMeasurements, Failure> {
     let answers = ask_all(reach, |admin| async move {
         Ok((
@@ -101,7 +101,7 @@ async fn look(reach: &ConnectionOptions) -> Result<ClusterMeasurements, Failure>
     Ok(seen)
 }
 
-/// Says what every level costs, or changes a default level.
+/// Prints the estimated cost of each level, or changes a default level.
 pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Result<Code, Failure> {
     let mut seen = look(&args.reach).await?;
     for change in &args.what_if {
@@ -116,7 +116,7 @@ pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Resul
     if keyspaces.is_empty() {
         return Err(unknown(&seen.topology));
     }
-    told(seen.print(&keyspaces, output), Code::Ok)
+    code_after_printing(seen.print(&keyspaces, output), Code::Ok)
 }
 
 impl ClusterMeasurements {
@@ -127,7 +127,7 @@ impl ClusterMeasurements {
         self.regions.insert(region.clone(), known.and(samples));
         borders::add_staleness(self.late.entry(region.clone()).or_default(), status);
         self.priced.insert(region);
-        // One may not have heard of the newest default levels yet.
+        // Some nodes may not have received the newest default levels yet.
         if topology.default_levels_version >= self.topology.default_levels_version {
             self.topology = topology;
         }
@@ -159,7 +159,7 @@ impl ClusterMeasurements {
             WhatIf::Add(region, times) if times.len() == regions.len() => {
                 self.matrix.found(region, times);
                 self.priced.insert(region.clone());
-                // It would hold what all hold.
+                // The new region would hold the keyspaces that every region holds.
                 let everywhere = |it: &&mut KeyspaceInfo| it.regions.len() == regions.len();
                 let keyspaces = self.topology.keyspaces.iter_mut().filter(everywhere);
                 keyspaces.for_each(|it| it.regions.push(region.clone()));
@@ -176,7 +176,7 @@ impl ClusterMeasurements {
         }
     }
 
-    /// What a keyspace's requests cost in each region that answers.
+    /// Estimates the latencies of a keyspace's requests in each reachable region.
     fn prices(&self, keyspace: &KeyspaceInfo) -> Vec<LevelLatencies> {
         let name = "hansa_operation_seconds";
         let mut voting = keyspace.regions.clone();
@@ -184,9 +184,9 @@ impl ClusterMeasurements {
         let price = |region: &String| {
             let took = |label| self.regions.get(region)?.quantile(0.5, name, &[label]);
             let (eventual, session) = (took(("level", "eventual")), took(("level", "session")));
-            // Both do the same here. Many at once take longer: the quicker of the two says more of what that costs.
+            // Both levels do the same local work. Load inflates latencies, so the lower of the two is the better estimate.
             let local = eventual.into_iter().chain(session).min().unwrap_or(LOCAL);
-            // Where the keyspace is not held, the nearest region is asked that does.
+            // A region that does not hold the keyspace forwards requests to the nearest region that does.
             let away = self.matrix.nearest(region, &keyspace.regions);
             let away = away.map(|(_, time)| time);
             let strong = self.matrix.strong_read(region, &voting);
@@ -201,7 +201,7 @@ impl ClusterMeasurements {
         self.priced.iter().map(price).collect()
     }
 
-    /// What was done with a keyspace.
+    /// The usage statistics of a keyspace.
     fn used(&self, keyspace: &KeyspaceInfo) -> KeyspaceUsage {
         let name = keyspace.name.as_str();
         let count = |commands: &[&str]| -> f64 {
@@ -275,7 +275,7 @@ impl ClusterMeasurements {
     }
 }
 
-/// Nobody has a keyspace that was named.
+/// The error for an unknown keyspace name.
 fn unknown(topology: &TopologyReply) -> Failure {
     let known: Vec<&str> = topology
         .keyspaces
@@ -288,7 +288,7 @@ fn unknown(topology: &TopologyReply) -> Failure {
     ))
 }
 
-/// A price in milliseconds, for a table.
+/// Formats a latency in milliseconds, for a table.
 fn shown_price(time: Option<Duration>) -> String {
     match time {
         None => "refused".to_owned(),
@@ -296,7 +296,7 @@ fn shown_price(time: Option<Duration>) -> String {
     }
 }
 
-/// What changes when a request takes another time.
+/// Describes the change from one latency to another.
 fn difference(now: Option<Duration>, then: Option<Duration>) -> String {
     match (now, then) {
         (_, None) => "refused".to_owned(),
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_costs_the_way_to_the_nearest_majority() {
+    fn strong_latency_is_the_round_trip_to_the_nearest_majority() {
         let mut seen = seen();
         let now = [("ap", Some(151)), ("eu", Some(91)), ("us", Some(91))];
         assert_eq!(strong(&seen), expected(&now));
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn another_level_is_dearer_or_cheaper_or_not_served() {
+    fn a_level_change_is_reported_as_slower_faster_or_unavailable() {
         let ms = |ms| Some(Duration::from_millis(ms));
         assert_eq!(difference(ms(1), ms(91)), "+90 ms");
         assert_eq!(difference(ms(91), ms(1)), "-90 ms");
@@ -426,7 +426,7 @@ mod tests {
                     .is_err()
             );
         }
-        // Who is lost is no neighbour of a new one.
+        // A lost region cannot be part of the new region's majority.
         seen.change(&WhatIf::Lose("us".to_owned())).unwrap();
         let then = [("ap", Some(281)), ("eu", Some(221)), ("sa", Some(281))];
         assert_eq!(strong(&seen), expected(&then));

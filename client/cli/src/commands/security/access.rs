@@ -30,22 +30,21 @@ use serde_json::json;
 use self::args::AccessCommand;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes, RepliesByNode};
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
-use crate::terminal::exit::{ACCESS, Code, Failure, told};
+use crate::terminal::exit::{ACCESS, Code, Failure, code_after_printing};
 use crate::terminal::hint::{invocation, quoted};
 use crate::terminal::output::Output;
 
-/// How often a change of tokens is tried that others come before.
+/// The maximum number of attempts for a token change that conflicts with concurrent changes.
 const ROUNDS_MAX: usize = 10;
 
 const LAST_ADMINISTRATOR_REVOKED: &str = "note: no remaining token has the `access` permission, so changing the access rules \
      now requires a certificate. If the cluster has no certificates, follow \"Regain access\" in docs/operate/security.md.";
 
-/// Runs one command.
 pub(crate) async fn run(args: &ClusterCommandArgs<AccessCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let mut found = ClusterRules::at(&args.reach).await?;
     match &args.command {
-        AccessCommand::Show => told(
+        AccessCommand::Show => code_after_printing(
             output.either(&json!(found.rules), &plan::as_file(&found.rules)?),
             Code::Ok,
         ),
@@ -92,12 +91,15 @@ fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-/// The newest rules, and the node that told them: it reaches a majority.
+/// Returns the newest rules and the node that supplied them. That node reaches a majority.
 async fn newest(nodes: &ReachableNodes) -> Result<(Rules, Admin), Failure> {
-    let mut errand = nodes.errand("")?;
-    let reply = errand.run(|node| node.access(true)).await.map_err(failed)?;
+    let mut failover = nodes.failover("")?;
+    let reply = failover
+        .run(|node| node.access(true))
+        .await
+        .map_err(failed)?;
     let rules = Rules::from_json(reply.rules.as_bytes()).map_err(Failure::local)?;
-    Ok((rules, errand.node().clone()))
+    Ok((rules, failover.node().clone()))
 }
 
 /// A cluster and its rules.
@@ -108,13 +110,13 @@ struct ClusterRules {
     teller: Admin,
 }
 
-/// The nodes of which it is not known that they apply a change, and why.
+/// The nodes that have not confirmed a change, each with the reason.
 struct PendingNodes(BTreeMap<String, String>);
 
 impl PendingNodes {
-    /// How a command ends that has printed what it did.
+    /// Determines the exit code after the command has printed its result.
     fn end(&self, printed: Result<(), Failure>) -> Result<Code, Failure> {
-        told(printed.map_err(Failure::afterwards), Code::Ok)?;
+        code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)?;
         let nodes: Vec<String> = self
             .0
             .iter()
@@ -148,7 +150,7 @@ impl ClusterRules {
         next.map_err(|error| Failure::local(error.to_string()))
     }
 
-    /// Which nodes tell this user the rules before a change. Before the first ones they learn by that that there are none.
+    /// Finds the nodes that let this user read the rules before a change. If there are no rules yet, the nodes also confirm this.
     async fn before(&self) -> RepliesByNode<()> {
         self.ask_all(self.rules.version == 0).await
     }
@@ -158,11 +160,11 @@ impl ClusterRules {
         self.nodes.ask(|_| true, ask).await
     }
 
-    /// Has every node take the newest rules now.
+    /// Makes every node fetch the newest rules now.
     async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
         let mut answers = self.ask_all(true).await;
         for (node, answer) in &mut answers {
-            // A node that refuses what it allowed before has the rules by which this user gave up the right to ask.
+            // If a node now denies a request that it allowed before, it has the new rules, in which this user gave up the permission.
             let is_denied = answer
                 .as_ref()
                 .is_err_and(|it| it.kind() == ErrorKind::Denied);
@@ -173,7 +175,7 @@ impl ClusterRules {
         PendingNodes(self.cluster.missing(|_| true, &answers))
     }
 
-    /// Says what a file changes; with a version it replaces the rules of that one.
+    /// Prints the changes in a file. If a version is given, also replaces the rules of that version.
     async fn apply(
         &self,
         output: Output,
@@ -214,7 +216,7 @@ impl ClusterRules {
         pending.end(output.either(&json, &text))
     }
 
-    /// Changes a user's tokens, and drops those that have ended.
+    /// Changes a user's tokens, and removes the expired ones.
     async fn change_tokens(
         &mut self,
         name: &str,

@@ -8,7 +8,7 @@ use hansa_node::audit::{Summary, verify};
 use serde_json::json;
 
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, bytes};
 
 #[derive(Subcommand, Debug)]
@@ -34,7 +34,6 @@ Example:
     },
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: &ClusterCommandArgs<AuditCommand>) -> Result<Code, Failure> {
     match &args.command {
         AuditCommand::Read => read(&args.reach).await,
@@ -44,7 +43,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<AuditCommand>) -> Result<Code,
     }
 }
 
-/// Prints the logs of all endpoints that give theirs, and then fails as the first did that does not.
+/// Prints the log of every endpoint that provides it. Afterwards, returns the first failure, if any.
 async fn read(reach: &ConnectionOptions) -> Result<Code, Failure> {
     let mut ended = Ok(());
     for endpoint in &reach.endpoints {
@@ -92,7 +91,7 @@ fn check(output: Output, dirs: &[PathBuf], replaced: &[String]) -> Result<Code, 
         .filter(|it| it.first > 0)
         .map(summary)
         .collect();
-    told(
+    code_after_printing(
         output.either(&json!(verdict), &format!("{logs}{last}\n")),
         code,
     )

@@ -29,7 +29,7 @@ pub(crate) use self::folder::{Authority, StoredCertificate, held};
 pub(crate) use self::made::{Names, USER_DAYS};
 pub(crate) use hansa_node::access::ROOT;
 
-/// Makes what is missing, and says for whom.
+/// Creates the missing certificates, and returns their names.
 pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure> {
     let TopologySpec { topology, .. } =
         TopologySpec::read(topology).map_err(|error| Failure::local(error.to_string()))?;
@@ -48,7 +48,7 @@ pub(crate) fn create(topology: &Path, dir: &Path) -> Result<Vec<String>, Failure
                     node.name
                 )));
             }
-            // None yet, or for other addresses.
+            // The certificate is missing or has different addresses.
             _ => authority.make(&node.name, &names, NODE_DAYS)?,
         }
         made.push(node.name.clone());

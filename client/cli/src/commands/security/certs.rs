@@ -10,7 +10,7 @@ use hansa_node::settings::is_name;
 use serde_json::json;
 
 use super::authority::{Authority, Names, StoredCertificate, USER_DAYS, create, held};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions};
 
 #[derive(Subcommand, Debug)]
@@ -63,7 +63,7 @@ directory, in DIR.ca.key. Do not copy it to any node.")]
     },
 }
 
-/// A name is the name of a file, too. As those of nodes.
+/// Validates a user name by the rules for node names, because it is also used as a file name.
 fn user_name(text: &str) -> Result<String, String> {
     match is_name(text) {
         true => Ok(text.to_owned()),
@@ -75,7 +75,6 @@ fn user_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Runs one command.
 pub(crate) fn run(printing: OutputOptions, command: &CertsCommand) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
     let made = match command {
@@ -97,9 +96,9 @@ pub(crate) fn run(printing: OutputOptions, command: &CertsCommand) -> Result<Cod
             let (made, next) = Authority::read(dir)?.replace()?;
             let printed =
                 output.either(&json!({ "made": made, "next": next }), &format!("{next}\n"));
-            return told(printed.map_err(Failure::afterwards), Code::Ok);
+            return code_after_printing(printed.map_err(Failure::afterwards), Code::Ok);
         }
-        CertsCommand::Show { dir } => return told(show(output, dir), Code::Ok),
+        CertsCommand::Show { dir } => return code_after_printing(show(output, dir), Code::Ok),
     };
     let printed = match output.is_json() {
         true => output.json(&json!({ "made": made })),
@@ -111,7 +110,7 @@ pub(crate) fn run(printing: OutputOptions, command: &CertsCommand) -> Result<Cod
             output.value(format!("{text}\n").as_bytes())
         }
     };
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
 fn show(output: Output, dir: &Path) -> Result<(), Failure> {

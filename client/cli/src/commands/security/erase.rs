@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{Code, ERASURE, Failure, told};
+use crate::terminal::exit::{Code, ERASURE, Failure, code_after_printing};
 use crate::terminal::output::{Format, Output, OutputOptions, put_bytes};
 use crate::terminal::text::Encoding;
 
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: &EraseArgs) -> Result<Code, Failure> {
             .all(|node| !pending.contains_key(&node.name))
     });
     let confirmed: Vec<&String> = confirmed.map(|it| &it.name).collect();
-    // Until then a node may remember the key, and nobody tells when it does not.
+    // A node may cache the key until then, and no node reports when its cached copy expires.
     tokio::time::sleep(Duration::from_millis(destroyed.wait_ms.into())).await;
     let (mut rows, mut regions) = (0, BTreeSet::new());
     for keyspace in &destroyed.keyspaces {
@@ -119,7 +119,7 @@ pub(crate) async fn run(args: &EraseArgs) -> Result<Code, Failure> {
     print(args, &receipt, pending.is_empty())
 }
 
-/// A receipt is kept, and so is JSON for people, too.
+/// Prints the receipt. It is meant to be archived, so the default format is JSON even on a terminal.
 fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Failure> {
     let format = args
         .printing
@@ -127,7 +127,7 @@ fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Fa
         .filter(|it| *it == Format::Jsonl)
         .or(Some(Format::Json));
     let code = if is_complete { Code::Ok } else { Code::Applied };
-    told(
+    code_after_printing(
         Output::new(format)
             .json(receipt)
             .map_err(Failure::afterwards),
@@ -135,10 +135,10 @@ fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Fa
     )
 }
 
-/// A step at the first node of a home region that can take it.
+/// Runs a step on the first available node of a home region.
 async fn at_any(nodes: &ReachableNodes, step: &EraseRequest) -> Result<EraseReply, Failure> {
-    let mut errand = nodes.errand(&step.keys)?;
-    let reply = errand.run(|node| node.erase(step.clone())).await;
+    let mut failover = nodes.failover(&step.keys)?;
+    let reply = failover.run(|node| node.erase(step.clone())).await;
     reply.map_err(|error| Failure::Call(error, ERASURE.to_owned()))
 }
 

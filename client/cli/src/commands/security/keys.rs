@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use crate::connect::answered;
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ClusterCommandArgs;
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
 #[derive(Subcommand, Debug)]
@@ -36,7 +36,6 @@ Example:
     },
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: &ClusterCommandArgs<KeysCommand>) -> Result<Code, Failure> {
     let output = Output::new(args.printing.format);
     let (nodes, cluster) = ReachableNodes::find(&args.reach).await?;
@@ -92,9 +91,9 @@ pub(crate) async fn run(args: &ClusterCommandArgs<KeysCommand>) -> Result<Code, 
         }
     };
     match (missing.is_empty(), rotate) {
-        (true, _) => told(printed, Code::Ok),
-        (false, None) => told(printed, Code::Unreachable),
-        (false, Some(_)) => told(printed, Code::Applied),
+        (true, _) => code_after_printing(printed, Code::Ok),
+        (false, None) => code_after_printing(printed, Code::Unreachable),
+        (false, Some(_)) => code_after_printing(printed, Code::Applied),
     }
 }
 

@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::connect::answered;
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
 #[derive(Subcommand, Debug)]
@@ -50,27 +50,26 @@ Example:
     },
 }
 
-/// What one node said. A report is a list of these, and holds nothing that no node signed.
+/// One node's signed statement. A report is a list of these, so it contains only signed data.
 #[derive(Serialize, Deserialize)]
 struct Signed {
     statement: String,
-    /// In base64, as the signature.
+    /// Base64-encoded, like the signature.
     certificates: Vec<String>,
     signature: String,
 }
 
-/// What all nodes together say of one keyspace.
+/// The combined statements of all nodes about one keyspace.
 #[derive(Default, Serialize)]
 struct KeyspaceSummary {
     regions: Vec<String>,
     records_elsewhere: u64,
     bytes_sent_elsewhere: u64,
     messages_refused: u64,
-    /// Nodes that hold or sent any of that, or have another rule for it.
+    /// The nodes that hold or sent data outside the allowed regions, or that have a different rule for the keyspace.
     at_fault: BTreeSet<String>,
 }
 
-/// Runs one command.
 pub(crate) async fn run(args: &ClusterCommandArgs<ResidencyCommand>) -> Result<Code, Failure> {
     let certs = args
         .reach
@@ -134,7 +133,7 @@ async fn gather(reach: &ConnectionOptions, path: Option<&Path>) -> Result<Vec<Si
 }
 
 impl Signed {
-    /// What it says; where there are certificates, only if its node has signed that.
+    /// Parses the statement. If certificates are given, also verifies the node's signature.
     fn open(&self, certs: Option<&Folder>) -> Result<Statement, String> {
         let said: Statement = serde_json::from_str(&self.statement)
             .map_err(|it| format!("the report contains a malformed statement: {it}"))?;
@@ -257,5 +256,5 @@ fn judge(output: Output, statements: &[Statement]) -> Result<Code, Failure> {
     };
     let json =
         json!({"cluster_id": first.cluster, "at": at, "keyspaces": sums, "missing": missing});
-    told(output.either(&json, &text), code)
+    code_after_printing(output.either(&json, &text), code)
 }

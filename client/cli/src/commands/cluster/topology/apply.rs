@@ -15,14 +15,14 @@ use super::status::{self, stage};
 use super::{NodeTopology, RunningTopology, TargetTopology, lines};
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{Code, Failure, TOPOLOGY, told};
+use crate::terminal::exit::{Code, Failure, TOPOLOGY, code_after_printing};
 use crate::terminal::output::Output;
 
-/// How often nodes are asked whether they go by the new topology.
-const ASKED_EVERY: Duration = Duration::from_millis(200);
+/// How often the nodes are polled while waiting for a change.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What the way to a node and back may take.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+/// The time allowed for the round trip to a node.
+const ROUND_TRIP_ALLOWANCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(
     reach: &ConnectionOptions,
@@ -44,7 +44,7 @@ pub(super) async fn run(
     change(reach, &request, patience.zip(Some(&wanted)), output).await
 }
 
-/// Returns when the nodes have heard of as many that wait to join as are wanted, or after this time.
+/// Waits at most `time` until the cluster knows of enough joining nodes for the target topology.
 async fn await_nodes(
     reach: &ConnectionOptions,
     wanted: &TargetTopology<'_>,
@@ -63,14 +63,14 @@ async fn await_nodes(
             said = why;
         }
         if !running.by_node.values().all(|it| lacking(it).is_some()) {
-            // Who has not heard of them by then is not reached by them.
+            // Some nodes already know of the joining nodes. A node that does not know of them by this deadline is unreachable for them.
             until = until.min(Instant::now() + JOINING_KEPT_FOR);
         }
-        tokio::time::sleep(ASKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Takes back the change for which data is moving.
+/// Rolls back the change whose rebalancing is in progress.
 pub(super) async fn back(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let request = ApplyTopologyRequest {
         back: true,
@@ -89,7 +89,7 @@ pub(super) async fn change(
     let (nodes, _) = ReachableNodes::find(reach).await?;
     let reply = match ask(&nodes.all(), request).await {
         Err(Failure::Call(error, what)) if error.kind() == ErrorKind::Conflict => {
-            let made = made_before(&nodes.all(), request).await;
+            let made = already_applied(&nodes.all(), request).await;
             made.ok_or(Failure::Call(error, what))?
         }
         reply => reply?,
@@ -113,18 +113,18 @@ pub(super) async fn change(
         Code::Applied
     };
     let text = text + &status::absent(&absent) + &lines(waited);
-    told(output.either(&json, &text), code)
+    code_after_printing(output.either(&json, &text), code)
 }
 
-/// Asks one node after the other, as long as they surely have done nothing and reach no majority.
+/// Sends the request to each node in turn. Tries the next node only if a node is unavailable and has certainly applied nothing.
 async fn ask(
     nodes: &[&Admin],
     request: &ApplyTopologyRequest,
 ) -> Result<ApplyTopologyReply, Failure> {
     let mut first = None;
     for node in nodes {
-        // A node tries for so long: whoever gives up before does not learn what came of it.
-        let node = node.waiting_at_least(APPLY_WITHIN + ANSWERED_WITHIN);
+        // A node tries for `APPLY_WITHIN`. With a shorter timeout, the outcome would be unknown.
+        let node = node.waiting_at_least(APPLY_WITHIN + ROUND_TRIP_ALLOWANCE);
         match node.apply_topology(request.clone()).await {
             Err(error)
                 if error.kind() == ErrorKind::Unavailable && error.applied() == Applied::No =>
@@ -155,8 +155,9 @@ pub(super) async fn rejection(
     }
 }
 
-/// The reply to a change whose condition fails because it is repeated: the very next epoch runs, and leaves nothing to change.
-async fn made_before(
+/// Detects a repeated change whose epoch condition failed only because the change is already applied. In that case the cluster is
+/// at the very next epoch, and a dry run finds nothing to change.
+async fn already_applied(
     nodes: &[&Admin],
     request: &ApplyTopologyRequest,
 ) -> Option<ApplyTopologyReply> {
@@ -169,12 +170,12 @@ async fn made_before(
     reply.filter(|it| it.changes.is_empty())
 }
 
-/// Who does not go by a version yet.
+/// The nodes that have not yet completed a change.
 #[derive(Default)]
 struct WaitOutcome {
-    /// Those that are waited for, and why.
+    /// The nodes that are still awaited, each with the reason.
     behind: BTreeMap<String, String>,
-    /// Those that a move does or did without.
+    /// The nodes that a rebalancing is proceeding or has proceeded without.
     absent: Vec<String>,
 }
 
@@ -195,8 +196,8 @@ impl WaitOutcome {
     }
 }
 
-/// A node that goes by a later epoch in which data does not lie where it was wanted, and what that lacks. No data moves any more after a
-/// change was taken back, either; but a node that was to leave is needed then.
+/// Detects that a later epoch has rolled back or superseded the requested data placement. Returns the reporting node and a message.
+/// Rebalancing also ends after a rollback, but a node that was meant to leave is then still needed.
 fn overruled(
     running: &RunningTopology,
     wanted: &TargetTopology<'_>,
@@ -222,7 +223,8 @@ fn overruled(
     (!lacks.is_empty()).then(|| (node.clone(), why))
 }
 
-/// Returns when all nodes that are not absent go by a change and no data moves, or when it is overruled, or else after this time.
+/// Waits at most `time` until all nodes except the absent ones have adopted the change and rebalancing has finished. Returns early
+/// if the change is rolled back or superseded.
 async fn wait(
     reach: &ConnectionOptions,
     wanted: &TargetTopology<'_>,
@@ -247,6 +249,6 @@ async fn wait(
         if waited.behind.is_empty() || began.elapsed() >= time {
             return waited;
         }
-        tokio::time::sleep(ASKED_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -120,7 +120,7 @@ pub(crate) struct ApplyTopologyArgs {
     pub(crate) wait: Option<Duration>,
 }
 
-/// Bytes a second.
+/// Parses a rate into bytes per second.
 fn rate(text: &str) -> Result<u64, &'static str> {
     let units = [
         ("kB/s", 1_000),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use hansa_node::limits::COPY_BYTES_PER_SECOND;
 use hansa_node::settings::{KeyspaceSettings, NodeSettings, TopologySpec};
 
-/// With fewer shards of a keyspace for each node, chance gives some nodes twice as many as others.
+/// With fewer shards per node, random placement gives some nodes twice as many shards of a keyspace as others.
 const SHARDS_PER_NODE_MIN: usize = 8;
 
 fn nodes_in<'a>(topology: &'a TopologySpec, region: &str) -> &'a [NodeSettings] {
@@ -16,7 +16,7 @@ fn nodes_in<'a>(topology: &'a TopologySpec, region: &str) -> &'a [NodeSettings] 
         .map_or(&[], |it| &it.nodes)
 }
 
-/// The part of a keyspace that each node of a region holds.
+/// The fraction of a keyspace that each node of a region holds.
 fn part_held(topology: &TopologySpec, keyspace: &KeyspaceSettings, region: &String) -> f64 {
     match keyspace.regions.contains(region) {
         true => (f64::from(keyspace.replicas) / nodes_in(topology, region).len() as f64).min(1.0),
@@ -24,7 +24,7 @@ fn part_held(topology: &TopologySpec, keyspace: &KeyspaceSettings, region: &Stri
     }
 }
 
-/// The largest part of any keyspace that some node copies.
+/// The largest fraction of any keyspace that any node copies.
 fn part_copied(running: &TopologySpec, next: &TopologySpec) -> f64 {
     let mut most = 0.0;
     for keyspace in &next.topology.keyspaces {
@@ -54,7 +54,8 @@ fn part_copied(running: &TopologySpec, next: &TopologySpec) -> f64 {
     most
 }
 
-/// A line about what a node copies, if any does. It takes all that nodes have `stored` for one keyspace, the one that moves most.
+/// A line that estimates how much data a node copies, or `None` if nothing is copied. The estimate assumes that all `stored` bytes
+/// belong to the keyspace that moves most.
 pub(super) fn of_copies(
     running: &TopologySpec,
     next: &TopologySpec,
@@ -80,7 +81,7 @@ pub(super) fn of_copies(
     ))
 }
 
-/// So many bytes, roughly.
+/// Formats an approximate size.
 pub(super) fn size(bytes: f64) -> String {
     match bytes < 1e10 {
         true => format!("{:.0} MB", (bytes / 1e6).ceil()),
@@ -158,7 +159,7 @@ pub(super) fn of_zones(next: &TopologySpec) -> Vec<String> {
     lines
 }
 
-/// A line for the keyspaces whose strong operations can do without fewer of their regions in `next`.
+/// Lines about the keyspaces whose strong operations tolerate fewer region outages in `next`.
 pub(super) fn of_votes(running: &TopologySpec, next: &TopologySpec) -> Vec<String> {
     let voting = |topology: &TopologySpec, keyspace: &KeyspaceSettings| {
         let read_only = topology.protections.get(&keyspace.name);
@@ -192,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    /// The example with so many more nodes in one region.
+    /// The example topology with `more` additional nodes in one region.
     fn grown(more: usize) -> TopologySpec {
         let node = |it| {
             [
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_moves_data_says_how_much() {
+    fn plan_estimates_how_much_data_is_copied() {
         let told = |from: usize, to: usize| {
             let stored = |node: &str| (node == "us-east-1").then_some(40_000_000_000 / from as u64);
             of_copies(&grown(from - 1), &grown(to - 1), stored)
@@ -255,13 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn too_few_shards_for_the_nodes_are_named() {
+    fn plan_warns_about_too_few_shards_per_node() {
         assert_eq!(of_shards(&grown(1)), None);
         assert!(of_shards(&grown(8)).unwrap().contains("profiles"));
     }
 
     #[test]
-    fn a_change_after_which_fewer_regions_may_be_away_says_so() {
+    fn plan_warns_if_fewer_region_outages_are_tolerated() {
         let running = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let told = |set: &str| of_votes(&running, &running.with_values(&[set.to_owned()]).unwrap());
         assert_eq!(

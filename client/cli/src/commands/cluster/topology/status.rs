@@ -69,13 +69,13 @@ pub(super) fn status(running: &RunningTopology) -> Result<CommandOutput, Failure
     Ok((json, text, Code::Ok))
 }
 
-/// A line for each node that a move does or did without.
+/// A line for each node that a rebalancing is proceeding or has proceeded without.
 pub(super) fn absent(nodes: &[String]) -> String {
     let line = |node| format!("absent: {node}, which will catch up automatically when it returns");
     lines(nodes.iter().map(line))
 }
 
-/// The stage of a move, and what happens in it.
+/// Describes the current stage of a rebalancing.
 pub(super) fn stage(moving: &TopologyMove) -> String {
     let megabytes = moving.max_rate as f64 / 1e6;
     let copy = format!("new replicas are copying rows at up to {megabytes} MB/s per node");
@@ -93,7 +93,7 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
     format!("stage {number} of 3, {}: {what}", moving.stage)
 }
 
-/// Why a node has not done the stage, as far as it tells.
+/// Explains why a node has not finished the stage, based on its reply.
 fn why(running: &RunningTopology, node: &str) -> String {
     match running.by_node.get(node).map(|its| its.moving.as_ref()) {
         Some(Some(its)) if its.shards_left > 0 => {

@@ -22,13 +22,13 @@ use super::shards::{Progress, each};
 use super::size;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{BACKUP, Code, Failure, told};
+use crate::terminal::exit::{BACKUP, Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
 const BUSY: &str =
     "another command is writing this backup; wait for it to finish, or use a different directory";
 
-/// What all shards need.
+/// The state that the tasks of all shards share.
 struct BackupJob {
     nodes: ReachableNodes,
     directory: PathBuf,
@@ -56,7 +56,7 @@ pub(super) async fn run(
     )?;
     let (manifest, kept) = save_all(nodes, &args.directory, begun).await?;
     let printed = print(output, &args.directory, &manifest, kept);
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
 /// An unfinished backup whose directory this process has locked.
@@ -66,7 +66,7 @@ pub(crate) struct OpenBackup {
     lock: File,
 }
 
-/// Saves all shards. Returns what the backup holds, and how many shards an earlier run had finished.
+/// Saves all shards. Returns the manifest, and the number of shards that an earlier run had finished.
 pub(crate) async fn save_all(
     nodes: ReachableNodes,
     directory: &Path,
@@ -107,7 +107,7 @@ pub(crate) fn wanted(
             )));
         }
     }
-    // They become names of files.
+    // Keyspace names are used as file names.
     if let Some(odd) = cluster.keyspaces.iter().find(|it| !is_name(&it.name)) {
         return Err(Failure::local(format!(
             "the cluster reported {:?}, which is not a valid keyspace name; nothing was saved",
@@ -136,8 +136,8 @@ fn at_home(cluster: &ClusterInfo, keyspace: &KeyspaceInfo) -> Result<Keyspace, F
     Ok(Keyspace::of(keyspace))
 }
 
-/// Begins a backup in the directory, or takes up the one that is half written there. Locked as long as the file
-/// lives, so that two commands never write into one.
+/// Starts a backup in the directory, or resumes the unfinished backup there. The directory stays locked until the result is
+/// dropped, so that two commands never write to it at once.
 pub(crate) fn begin(
     directory: &Path,
     cluster: &ClusterInfo,
@@ -167,7 +167,7 @@ pub(crate) fn begin(
             let mut entries = entries
                 .map_err(|error| failed("list the backup directory", error))?
                 .flatten();
-            // An earlier run may have ended while it wrote the plan.
+            // An earlier run may have been interrupted while it was writing the plan.
             let part = format!("{PLAN}.part");
             if entries.any(|entry| entry.file_name() != part.as_str()) {
                 let why = "the directory is not empty and does not contain a backup; use an empty or \
@@ -182,7 +182,7 @@ pub(crate) fn begin(
             plan
         }
     };
-    // Some file systems lock only what is open for writing.
+    // Some file systems can lock only files that are open for writing.
     let mut options = File::options();
     let lock = options.read(true).write(true).open(directory.join(PLAN));
     let lock = lock.map_err(|error| failed("open the plan file for locking", error))?;
@@ -197,7 +197,7 @@ pub(crate) fn begin(
     Ok(OpenBackup { plan, key, lock })
 }
 
-/// Whether a half-written backup is of this cluster and these keyspaces, and made in the same way.
+/// Checks that an unfinished backup has the same cluster, keyspaces and options as this run.
 fn check(
     plan: &Plan,
     cluster: &ClusterInfo,
@@ -246,7 +246,7 @@ async fn save(work: Arc<BackupJob>, at: usize, shard: Shard) -> Result<(), Failu
             work.progress.add(note.rows, note.bytes);
             note
         }
-        // Missing, or damaged meanwhile.
+        // The file is missing or damaged.
         Err(_) if work.plan.recovered => gather(&work, &shard).await?,
         Err(_) => fetch(&work, &shard).await?,
     };
@@ -255,13 +255,13 @@ async fn save(work: Arc<BackupJob>, at: usize, shard: Shard) -> Result<(), Failu
     Ok(())
 }
 
-/// Reads a shard from whoever holds it. All of it comes from one node: another one begins anew.
+/// Reads a shard from one of its replicas. All pages must come from the same node, so a failover restarts the shard.
 async fn fetch(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
-    let mut errand = work.nodes.errand(&shard.keyspace)?;
+    let mut failover = work.nodes.failover(&shard.keyspace)?;
     loop {
-        match copy(errand.node(), work, shard).await {
+        match copy(failover.node(), work, shard).await {
             Err(Failure::Call(error, _)) => {
-                let again = errand.failed(error).await;
+                let again = failover.failed(error).await;
                 again.map_err(|error| Failure::Call(error, BACKUP.to_owned()))?;
             }
             done => return done,
@@ -278,7 +278,7 @@ async fn copy(node: &Admin, work: &BackupJob, shard: &Shard) -> Result<Note, Fai
     work.finish(shard, writer)
 }
 
-/// Reads a shard from everybody who holds it. Pages merge: what several have in common does no harm.
+/// Reads a shard from all its replicas. Duplicate rows are harmless, because a restore merges the pages.
 async fn gather(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut writer = work.write(shard)?;
     let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);

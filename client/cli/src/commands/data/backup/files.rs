@@ -14,7 +14,7 @@ use hansa_client::admin::ShardPage;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Writes a file as a whole: after a crash it is there completely, or not at all.
+/// Writes a file atomically: after a crash, it is either complete or absent.
 pub(super) fn write_text<T: Serialize>(
     dir: &Path,
     name: &str,
@@ -30,7 +30,7 @@ pub(super) fn write_text<T: Serialize>(
     File::open(dir)?.sync_all()
 }
 
-/// Reads such a file; `None` when it is missing. An error says what is wrong with it.
+/// Reads a file that [`write_text`] wrote. Returns `None` if it is missing, and describes any damage in the error.
 pub(super) fn read_text<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<Option<T>, String> {
     match fs::read(dir.join(name)) {
         Ok(bytes) => TextFormat::backup().decode(name, &bytes).map(Some),
@@ -63,7 +63,7 @@ impl Writer {
         self.encoder.add(page)
     }
 
-    /// Ends the file, makes it durable and gives it its name.
+    /// Completes the file, makes it durable and renames it to its final name.
     pub(super) fn finish(self) -> io::Result<Note> {
         let (out, note) = self.encoder.finish()?;
         let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -73,14 +73,14 @@ impl Writer {
     }
 }
 
-/// A shard's file that is being read. Errors say what is wrong with it.
+/// A shard's file that is being read. Errors describe the damage.
 pub(super) struct Reader {
     input: BufReader<File>,
     decoder: ShardDecoder,
 }
 
 impl Reader {
-    /// Opens the file of this name of a backup, and checks its header.
+    /// Opens a shard's file, and checks that its header belongs to this backup.
     pub(super) fn open(dir: &Path, file: &str, backup: u64) -> Result<Reader, String> {
         let input = File::open(dir.join(file)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => "the file is missing".to_owned(),

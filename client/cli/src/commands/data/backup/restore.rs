@@ -16,13 +16,13 @@ use super::subjects::copy_keys;
 use super::{size, verify};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
-use crate::terminal::exit::{Code, Failure, RESTORE, told};
+use crate::terminal::exit::{Code, Failure, RESTORE, code_after_printing};
 use crate::terminal::output::Output;
 
-/// Damaged files that an error names, at most; `verify` names all.
+/// The maximum number of damaged files that an error lists. `verify` lists all of them.
 const NAMED_MAX: usize = 3;
 
-/// What all shards need.
+/// The state that the tasks of all shards share.
 struct RestoreJob {
     nodes: ReachableNodes,
     directory: PathBuf,
@@ -73,10 +73,10 @@ pub(super) async fn run(
         _ => Failure::Partly(Box::new(failure)),
     })?;
     let printed = print(output, &work, &cluster.id, shards.len());
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
-/// Whether the cluster can take these keyspaces.
+/// Checks that these keyspaces can be restored into the cluster.
 fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Failure> {
     let id = &cluster.id;
     let has = |name: &&String| plan.keyspaces.iter().any(|it| it.name == **name);
@@ -118,7 +118,8 @@ fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Fai
     Ok(())
 }
 
-/// Rows are merged as they were stored: a restore neither encrypts nor decrypts, and takes none over a border unasked.
+/// Checks that the encryption and residency of the target keyspace match the backup. A restore merges rows as they were stored, so
+/// it neither encrypts nor decrypts them. It moves restricted rows to other regions only on request.
 fn check_protection(
     saved: &Keyspace,
     there: &KeyspaceInfo,
@@ -145,7 +146,7 @@ fn check_protection(
     )))
 }
 
-/// Nothing is restored from a damaged backup: half of it would look like all.
+/// Rejects a damaged backup, because a partial restore would look like a complete one.
 fn check_files(directory: &Path, manifest: &Manifest, shards: &[Shard]) -> Result<(), Failure> {
     let names: BTreeSet<String> = shards.iter().map(Shard::file).collect();
     let wanted = manifest
@@ -178,11 +179,11 @@ async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
         Failure::local(format!("{}: {what}", path.display()))
     };
     let mut pages = Reader::open(&work.directory, &file, work.backup).map_err(damaged)?;
-    let mut errand = work.nodes.errand(&shard.keyspace)?;
+    let mut failover = work.nodes.failover(&shard.keyspace)?;
     while let Some(page) = pages.next().map_err(damaged)? {
         let (rows, bytes) = (u64::from(page.rows), page.page.len() as u64);
         let page = work.key.decrypt(&file, page).map_err(damaged)?;
-        merge(&mut errand, &shard.keyspace, page).await?;
+        merge(&mut failover, &shard.keyspace, page).await?;
         work.progress.add(rows, bytes);
     }
     Ok(())

@@ -14,14 +14,14 @@ use crate::terminal::exit::{Failure, RESTORE};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
-/// As many as a node serves at once; each has a page or two in memory.
+/// The number of shards in progress, which matches the number that a node serves at once. Each keeps one or two pages in memory.
 const AT_ONCE: usize = 4;
 
-/// What was done so far.
+/// The progress of a backup or a restore.
 #[derive(Debug)]
 pub(super) struct Progress {
     doing: &'static str,
-    /// The same, for what to do when it ends early.
+    /// The name of the operation, which selects the advice to print if it ends early.
     what: &'static str,
     all: usize,
     pub(super) shards: AtomicU64,
@@ -57,7 +57,7 @@ impl Progress {
     }
 }
 
-/// Does the work of every shard, a few at once, and ends with the first failure or signal: what is under way then is dropped.
+/// Runs `work` for every shard, a few at a time. The first failure or signal cancels the work in progress.
 pub(super) async fn each<W>(progress: &Progress, work: impl Fn(usize) -> W) -> Result<(), Failure>
 where
     W: Future<Output = Result<(), Failure>> + Send + 'static,
@@ -83,21 +83,21 @@ where
                 Some(Err(error)) => return Err(Failure::local(format!("an internal task failed while processing a shard: {error}"))),
             },
             _ = ticks.tick() => progress.show(&bar),
-            () = interrupt.heard() => return Err(Failure::Interrupted(Applied::No, progress.what)),
+            () = interrupt.received() => return Err(Failure::Interrupted(Applied::No, progress.what)),
         }
     }
 }
 
-/// Gives a page to the first node that takes it. Any may: it hands rows on that it does not hold.
+/// Sends a page to the first node that accepts it. Any node can, because it forwards the rows that it does not hold.
 pub(super) async fn merge(
-    errand: &mut FailoverRequest<'_>,
+    failover: &mut FailoverRequest<'_>,
     keyspace: &str,
     page: StoredPage,
 ) -> Result<(), Failure> {
     if page.rows == 0 {
         return Ok(());
     }
-    let merged = errand
+    let merged = failover
         .run(|node| node.merge_page(keyspace, page.page.clone(), page.check))
         .await;
     merged

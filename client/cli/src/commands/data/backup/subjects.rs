@@ -15,7 +15,7 @@ use crate::connect::nodes::{ClusterInfo, FailoverRequest, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Failure, RESTORE};
 
-/// Copies these keyspaces of type `keys`, unless the cluster that has them is this one.
+/// Copies these keyspaces of type `keys`, unless the source cluster is also the target.
 pub(super) async fn copy_keys(
     reach: &ConnectionOptions,
     args: &RestoreArgs,
@@ -55,7 +55,7 @@ pub(super) async fn copy_keys(
         if !plan.recovered {
             check_majority(&there, keyspace)?;
         }
-        let mut taker = to.errand(keyspace)?;
+        let mut taker = to.failover(keyspace)?;
         for shard in 0..there.keyspace(keyspace)?.shards {
             copy(&from, &mut taker, keyspace, shard).await?;
         }

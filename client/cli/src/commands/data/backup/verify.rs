@@ -6,10 +6,10 @@ use serde_json::{Value as Json, json};
 
 use super::files::{self, MANIFEST, Manifest, Note, PLAN, Plan, Reader};
 use super::size;
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
-/// A file that is not as the manifest has it, and what is wrong.
+/// The name of a file that does not match the manifest, and the problem.
 pub(super) type Damage = (String, String);
 
 /// The manifest of a finished backup.
@@ -44,7 +44,7 @@ pub(super) fn manifest(directory: &Path) -> Result<Manifest, Failure> {
     ))
 }
 
-/// Reads every file of these, and names those that are damaged or missing.
+/// Reads the given files, and returns those that are damaged or missing.
 pub(super) fn damages<'a>(
     directory: &Path,
     backup: u64,
@@ -69,7 +69,7 @@ pub(super) fn run(output: Output, directory: &Path) -> Result<Code, Failure> {
         true => Code::Ok,
         false => Code::Usage,
     };
-    told(print(output, &manifest, &damages), code)
+    code_after_printing(print(output, &manifest, &damages), code)
 }
 
 fn print(output: Output, manifest: &Manifest, damages: &[Damage]) -> Result<(), Failure> {

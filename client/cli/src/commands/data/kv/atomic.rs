@@ -64,7 +64,7 @@ fn from_arguments(work: &KvContext<'_>, args: &AtomicArgs) -> Result<(String, At
     Ok((args.keyspace.clone().unwrap_or_default(), all))
 }
 
-/// The same changes, made only if what is said of the bundle holds.
+/// Adds the conditions from the arguments to the atomic write.
 fn conditional(
     work: &KvContext<'_>,
     args: &AtomicArgs,
@@ -82,7 +82,7 @@ fn conditional(
     })
 }
 
-/// The lines of a file, which are about one partition key.
+/// Reads the writes from a file. They must all have the same partition key.
 fn from_file(path: &Path) -> Result<(String, Atomic), Failure> {
     let changes = ChangeReader::open(path, None, None)?;
     let origin = changes.origin.clone();
@@ -127,7 +127,7 @@ fn with(all: Atomic, write: Write) -> Atomic {
         Change::Add(element) => all.add(sort, element),
         Change::Remove(element) => all.remove(sort, element),
         Change::Increment(by) => all.increment(sort, by),
-        // Only a field is turned on, and lines with one were refused.
+        // `TurnOn` applies only to map fields, and lines with a field have already been rejected.
         Change::TurnOn => all,
     }
 }

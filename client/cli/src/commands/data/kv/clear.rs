@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::args::KeyArgs;
 use super::{KvContext, call};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::receipt;
 
@@ -19,12 +19,12 @@ pub(super) async fn run(work: &KvContext<'_>, args: KeyArgs) -> Result<Code, Fai
     let mut interrupt = Interrupt::new()?;
     let cleared = tokio::select! {
         cleared = call.into_future() => cleared?,
-        () = interrupt.heard() => return Err(Failure::Interrupted(Applied::Maybe, "")),
+        () = interrupt.received() => return Err(Failure::Interrupted(Applied::Maybe, "")),
     };
     work.output.explain(work.options.explain, &cleared.receipt);
     let shown = json!({"deleted": cleared.deleted, "receipt": receipt(&cleared.receipt)});
     let printed = work
         .output
         .either(&shown, &format!("{}\n", cleared.deleted));
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }

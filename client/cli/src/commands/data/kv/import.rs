@@ -47,48 +47,47 @@ use self::warnings::Overwrites;
 use super::line::{Change, Write};
 use super::write::living;
 use super::{KvContext, call};
-use crate::terminal::exit::{Code, Failure, Stopped, told};
+use crate::terminal::exit::{Code, Failure, Stopped, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
 use crate::terminal::progress::ProgressBar;
 
-/// Changes after which a stored session moves its reserve of request numbers on; well below the
-/// reserve.
+/// A stored session reserves more request numbers after this many writes. This is well below the size of a reservation.
 const RESERVE_EVERY: u64 = 1 << 18;
 
-/// Changes that are read ahead.
+/// The number of writes that are parsed ahead.
 const AHEAD: usize = 64;
 
-/// Writes under way, and what became of those before.
+/// The writes in flight, and the outcomes of the finished writes.
 struct Import<'a> {
     work: &'a KvContext<'a>,
     origin: Origin,
-    /// Writes under way at most, and lines at most that wait for their row.
+    /// The limit on writes in flight, and also on lines that wait for an earlier write to their row.
     concurrency: usize,
     order: WriteScheduler,
     open: JoinSet<Result<Written, Error>>,
-    /// The lines of the writes under way, and their rows.
+    /// The line number and the row of each write in flight.
     lines: HashMap<Id, (u64, RowId)>,
     applied: u64,
-    /// Lines whose values have ended since they were written down.
+    /// The number of lines whose values have expired since the export.
     expired: u64,
     /// Present for plain records. In the export format, several writes to one row are intentional.
     overwrites: Option<Overwrites>,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,
-    /// Lines looked at, and the last of them.
+    /// The number of lines processed. `last` is the line number of the latest one.
     looked_at: u64,
     last: u64,
-    /// There is no further line.
+    /// Whether the input is exhausted.
     read: bool,
-    /// The worst failure so far; nothing is begun after one.
+    /// The most severe failure so far. No write starts after a failure.
     worst: Option<Failure>,
     interrupted: bool,
 }
 
 pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code, Failure> {
     let open = || ChangeReader::open(&args.file, args.encoding, args.records().as_ref());
-    // What a pipe says can be read once only.
+    // A pipe can be read only once, so only regular files are checked in advance.
     let checked = args.file.is_file().then(open).transpose()?;
     let changes = open()?;
     let mut interrupt = Interrupt::new()?;
@@ -101,7 +100,7 @@ pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code,
     while !import.is_done() {
         tokio::select! {
             biased;
-            () = interrupt.heard() => import.interrupt(),
+            () = interrupt.received() => import.interrupt(),
             item = items.recv(), if import.takes_more() => match item {
                 Some(item) => import.take(item).await,
                 None => import.read = true,
@@ -117,7 +116,7 @@ pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code,
     import.report()
 }
 
-/// The changes that are wanted of a file.
+/// The writes of a file that the options select.
 fn wanted(changes: ChangeReader, args: &ImportArgs) -> impl Iterator<Item = Item> + Send + use<> {
     let lines = args.lines.clone();
     let last = lines.as_ref().map_or(u64::MAX, NumberRanges::last);
@@ -153,8 +152,8 @@ fn within_limits(write: Write) -> Result<Write, String> {
     Ok(write)
 }
 
-/// Reads on a thread of its own that nobody waits for: standard input may be silent when a signal comes.
-fn read_aside(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
+/// Runs `read` on a detached thread, because a read from standard input may still be blocked when a signal arrives.
+fn spawn_reader(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     let thread = thread::Builder::new().name("hansa-import".to_owned());
     let spawned = thread.spawn(read);
     spawned.map_err(|error| {
@@ -163,7 +162,7 @@ fn read_aside(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Looks through a whole file before the first write: what is wrong in it costs nothing then.
+/// Validates the whole file before the first write, so that an error leaves the cluster unchanged.
 async fn check(
     changes: ChangeReader,
     args: &ImportArgs,
@@ -172,27 +171,27 @@ async fn check(
     let origin = changes.origin.clone();
     let mut items = wanted(changes, args);
     let (tell, told) = oneshot::channel();
-    read_aside(move || {
+    spawn_reader(move || {
         let bar = ProgressBar::new();
         let wrong = items.find_map(|(number, write)| {
             bar.show(origin.taken(), origin.size, || format!("checked {number}"));
             write.err().map(|what| origin.wrong(number, &what))
         });
         drop(bar);
-        // Nobody listens any more after a signal.
+        // After a signal, the receiver has been dropped.
         let _ = tell.send(wrong);
     })?;
     tokio::select! {
         wrong = told => wrong.ok().flatten().map_or(Ok(()), Err),
-        () = interrupt.heard() => Err(Failure::Interrupted(Applied::No, "")),
+        () = interrupt.received() => Err(Failure::Interrupted(Applied::No, "")),
     }
 }
 
-/// Reads some changes ahead.
+/// Parses the input on another thread, up to [`AHEAD`] writes ahead.
 fn read_ahead(changes: ChangeReader, args: &ImportArgs) -> Result<Receiver<Item>, Failure> {
     let (tell, told) = channel(AHEAD);
     let items = wanted(changes, args);
-    read_aside(move || {
+    spawn_reader(move || {
         for item in items {
             if tell.blocking_send(item).is_err() {
                 return;
@@ -258,7 +257,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Begins the lines about a row that may begin now.
+    /// Starts the writes to this row that are allowed to run now.
     fn begin(&mut self, row: &RowId) {
         while self.worst.is_none()
             && self.open.len() < self.concurrency
@@ -278,7 +277,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// A write has ended.
+    /// Records the outcome of a write.
     fn finish(&mut self, ended: Result<(Id, Result<Written, Error>), JoinError>) {
         let (task, result) = match ended {
             Ok((task, result)) => (task, Ok(result)),
@@ -309,8 +308,8 @@ impl<'a> Import<'a> {
         self.begin(&row);
     }
 
-    /// The first signal begins nothing more and waits for what is under way, which takes no longer than one call may; the second does not
-    /// wait.
+    /// Handles a signal. After the first signal, no write starts and the import waits for the writes in flight, at most for one
+    /// request timeout. After the second signal, it does not wait.
     fn interrupt(&mut self) {
         self.fail(Failure::Interrupted(Applied::No, ""));
         if std::mem::replace(&mut self.interrupted, true) {
@@ -332,7 +331,7 @@ impl<'a> Import<'a> {
         });
     }
 
-    /// How many writes were applied, also when one failed.
+    /// Reports the number of applied writes, even after a failure.
     fn report(mut self) -> Result<Code, Failure> {
         let output = self.work.output;
         let overwrites = self.overwrites.take().unwrap_or_default();
@@ -370,11 +369,11 @@ impl<'a> Import<'a> {
             0 => printed,
             _ => printed.map_err(Failure::afterwards),
         };
-        told(printed, Code::Ok)
+        code_after_printing(printed, Code::Ok)
     }
 }
 
-/// What is left until a value ends; nothing when that is over.
+/// The remaining time to live, which is zero if the value has expired.
 fn left(expires_at: Option<SystemTime>) -> Option<Duration> {
     let now = SystemTime::now();
     expires_at.map(|at| at.duration_since(now).unwrap_or_default())

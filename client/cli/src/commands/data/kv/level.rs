@@ -6,16 +6,16 @@ use hansa_client::{Call, Consistency, Wish};
 
 use crate::terminal::parse::duration;
 
-/// What a command's answer is to be worth.
+/// The consistency that a command requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RequestedLevel {
     One(Consistency),
-    /// The best of these that holds, in this order.
+    /// Ranked preferences. The read uses the first preference that can be met.
     Best(Vec<Wish>),
 }
 
 impl RequestedLevel {
-    /// Puts it into a call.
+    /// Applies the level to a call.
     pub(crate) fn put_into<R>(&self, call: Call<R>) -> Call<R> {
         match self {
             RequestedLevel::One(level) => call.level(*level),
@@ -28,7 +28,7 @@ const ADVICE: &str = "expected eventual, session, strong, or a staleness bound s
      accepts a list in order of preference, with optional latency limits, such as \
      strong@80ms,session,bounded=2s";
 
-/// Reads what `--level` says.
+/// Parses the value of `--level`.
 pub(crate) fn wanted(text: &str) -> Result<RequestedLevel, String> {
     let wishes: Vec<Wish> = text
         .split(',')
@@ -62,7 +62,7 @@ fn wish(text: &str) -> Result<Wish, String> {
     Ok(Wish { level, within })
 }
 
-/// Milliseconds as well as what a time to live is written in.
+/// Parses a staleness bound, in milliseconds or in the units of a time to live.
 fn staleness(text: &str) -> Result<Duration, String> {
     let longer = || hansa_node::settings::ttl_from(text);
     let bounds = Duration::from_millis(1)..=Duration::from_secs(24 * 60 * 60);
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_wishes_are_told_apart() {
+    fn parser_distinguishes_single_levels_from_ranked_preferences() {
         let ms = Duration::from_millis;
         assert_eq!(
             wanted("strong"),

@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json};
 use crate::terminal::output::{put_bytes, put_expiry, whole};
 use crate::terminal::text::from_base64;
 
-/// A line as written. `home` says where the demo writes it.
+/// The JSON fields of a line. `home` is the region in which the demo writes the line.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -32,7 +32,7 @@ struct Line {
     _home: Option<String>,
 }
 
-/// What a line does to its row.
+/// The operation that a line applies to its row.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Change {
     Put(Bytes),
@@ -40,23 +40,23 @@ pub(crate) enum Change {
     Add(Bytes),
     Remove(Bytes),
     Increment(i64),
-    /// Of a flag; one that is off has no line.
+    /// Turns on a flag. A flag that is off is not exported.
     TurnOn,
 }
 
-/// A line understood.
+/// A parsed line.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Write {
     pub(crate) keyspace: String,
     pub(crate) key: Key,
     pub(crate) change: Change,
-    /// In a map; its type is the change's.
+    /// The field, for a write to a map. The operation determines the field's type.
     pub(crate) field: Option<Field>,
-    /// When the value ends; of puts only.
+    /// When the value expires. Only puts have an expiry time.
     pub(crate) expires_at: Option<SystemTime>,
 }
 
-/// Reads an object, or says what is wrong with it. `begins` is the line of its file where it begins, if that is to be told.
+/// Parses an object. `begins` is the line of the file where it starts, if errors should name that line.
 pub(crate) fn read(text: &str, begins: Option<u64>) -> Result<Write, String> {
     if !text.trim_start().starts_with('{') {
         let advice = "expected a JSON object in the format that `kv export` prints; to import CSV or TSV, \
@@ -111,7 +111,7 @@ pub(crate) fn read(text: &str, begins: Option<u64>) -> Result<Write, String> {
     })
 }
 
-/// With the line of the file instead of that of the text.
+/// Formats a JSON error with a line number that is relative to the file instead of the object.
 pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> String {
     let text = error.to_string();
     let (line, column) = (error.line(), error.column());
@@ -123,7 +123,7 @@ pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> Stri
     }
 }
 
-/// A whole number, or its digits as text: see [`whole`]. Programs that know only fractions write 5.0.
+/// Parses an integer from a JSON number or a string of digits; see [`whole`]. Accepts 5.0, which programs without integers write.
 fn number<T: FromStr>(name: &str, value: Option<Json>) -> Result<Option<T>, String> {
     let text = match value {
         None => return Ok(None),
@@ -154,7 +154,7 @@ fn bytes(
     }
 }
 
-/// The writes that make a row: of siblings one for each.
+/// The writes that recreate a row, with one write for each sibling.
 pub(crate) fn writes(keyspace: &str, row: &Row) -> Vec<Json> {
     let put = |value: &Bytes| {
         write(keyspace, row, "put", |object| {
@@ -200,7 +200,7 @@ mod tests {
     use hansa_client::Etag;
 
     #[test]
-    fn rows_come_back_from_their_lines() {
+    fn rows_round_trip_through_export_lines() {
         let ends = UNIX_EPOCH + Duration::from_millis(1_700_000_000_123);
         for value in [
             Value::Bytes(Bytes::from_static(b"\xff\n")),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_other_programs_write_them() {
+    fn numbers_are_accepted_in_the_formats_of_other_programs() {
         let amount = |text: &str| {
             let line = format!(r#"{{"keyspace":"c","key":"k","op":"incr","amount":{text}}}"#);
             match read(&line, None)?.change {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_back_with_the_type_of_their_write() {
+    fn map_fields_round_trip_with_their_type() {
         let name = Bytes::from_static(b"\xfe");
         for (field, value, element) in [
             (
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lines_are_told_apart() {
+    fn invalid_lines_get_specific_errors() {
         for (line, part) in [
             ("{", "EOF"),
             ("# profiles", "expected a JSON object"),

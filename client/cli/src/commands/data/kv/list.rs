@@ -46,8 +46,8 @@ pub(super) async fn members(
     .await
 }
 
-/// The rows of a keyspace, or those of a partition key whose sort keys begin with a prefix; or of these only those that hold several
-/// values.
+/// Lists the rows of a keyspace, or the rows of one partition key whose sort keys have a prefix. With `--conflicts`, lists only the
+/// rows that have several values.
 pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, Failure> {
     let (encoding, conflicts, limit) = (work.encoding, args.conflicts, args.range.limit);
     let decode = |text: Option<String>| encoding.decode(&text.unwrap_or_default());
@@ -70,7 +70,7 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
         let head = ["key", "sort", "element"];
         return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
     }
-    // Of a page as large as the limit perhaps nothing is wanted.
+    // `--conflicts` may discard every row of a page, so the limit must not reduce the page size.
     let size = page_size(limit.filter(|_| !conflicts));
     let pages: Pages<Page> = call.page_size(size).pages();
     let show = |row: &Row| show_row(encoding, row);
@@ -87,7 +87,7 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
     list(work, pages, limit, take, shape).await
 }
 
-/// The fields of one map.
+/// Lists the fields of one map.
 pub(super) async fn fields(
     work: &KvContext<'_>,
     args: KeyArgs,
@@ -227,7 +227,7 @@ struct ItemFormat<'a, T> {
     object: &'a dyn Fn(&T) -> Json,
 }
 
-/// Prints items as they come; JSON over several lines is one object and needs them all first.
+/// Prints items as they arrive. Multi-line JSON is a single object, so it is printed only after the last item.
 async fn list<R: Paged, T>(
     work: &KvContext<'_>,
     mut pages: Pages<R>,

@@ -6,7 +6,7 @@ use hansa_client::{Call, Paged};
 use crate::terminal::exit::Failure;
 use crate::terminal::text::Encoding;
 
-/// The largest page.
+/// The maximum page size.
 const PAGE_SIZE: usize = 1000;
 
 #[derive(Args, Clone, Debug)]

@@ -7,10 +7,10 @@ use serde_json::{Map, json};
 
 use super::args::{ElementArgs, FieldKind, KeyArgs};
 use super::{KvContext, call};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{put_bytes, put_found, receipt};
 
-/// The bytes of a register, a counter's total, or siblings.
+/// Prints a register's bytes, a counter's total, or a row's siblings.
 pub(super) async fn get(
     work: &KvContext<'_>,
     args: KeyArgs,
@@ -49,16 +49,16 @@ pub(super) async fn get(
             Some(Value::Member) => work.output.value(b"member\n"),
             Some(Value::Siblings(values)) => siblings(work, &values, &got.found.etag),
             None => {
-                // The exit code says it, too.
+                // A failed write is harmless, because the exit code also reports the result.
                 let _ = writeln!(io::stderr(), "not found");
                 Ok(())
             }
         }
     };
-    told(printed, if found { Code::Ok } else { Code::No })
+    code_after_printing(printed, if found { Code::Ok } else { Code::No })
 }
 
-/// The only value as it is; several in lines, and how to make them one.
+/// Prints a single value as raw bytes. Prints several values one per line, with advice on resolving them.
 fn siblings(work: &KvContext<'_>, values: &[Bytes], etag: &Etag) -> Result<(), Failure> {
     if let [value] = values {
         if work.options.explain {
@@ -76,7 +76,7 @@ fn siblings(work: &KvContext<'_>, values: &[Bytes], etag: &Etag) -> Result<(), F
     Ok(())
 }
 
-/// `yes` or `no`, and the exit code.
+/// Prints `yes` or `no`, and returns the matching exit code.
 pub(super) async fn contains(work: &KvContext<'_>, args: ElementArgs) -> Result<Code, Failure> {
     let key = work.key(&args.key)?;
     let element = work.bytes(&args.element)?;
@@ -91,5 +91,5 @@ pub(super) async fn contains(work: &KvContext<'_>, args: ElementArgs) -> Result<
         work.output
             .value(if reply.member { b"yes\n" } else { b"no\n" })
     };
-    told(printed, if reply.member { Code::Ok } else { Code::No })
+    code_after_printing(printed, if reply.member { Code::Ok } else { Code::No })
 }

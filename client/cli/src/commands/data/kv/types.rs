@@ -8,7 +8,7 @@ use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Failure, OF_TYPE};
 
 impl KvCommand {
-    /// The keyspace that it is about, if it is about one.
+    /// The command's keyspace, if it has exactly one.
     pub(super) fn keyspace(&self) -> Option<&str> {
         match self {
             KvCommand::Get { key, .. }
@@ -36,7 +36,7 @@ impl KvCommand {
     }
 }
 
-/// All keyspaces with their types, if some node tells them.
+/// All keyspaces with their types. Empty if no node reports them.
 pub(super) async fn keyspaces(reach: &ConnectionOptions) -> Vec<KeyspaceInfo> {
     for text in &reach.endpoints {
         let Ok(admin) = reach.admin(&reach.endpoint(text).1).await else {
@@ -49,7 +49,7 @@ pub(super) async fn keyspaces(reach: &ConnectionOptions) -> Vec<KeyspaceInfo> {
     Vec::new()
 }
 
-/// The same failure with the keyspace's type, if some node tells it.
+/// Adds the keyspace's type to an error, if a node reports the type.
 pub(super) async fn with_type(
     error: Error,
     doing: String,

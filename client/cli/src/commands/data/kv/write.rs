@@ -7,11 +7,11 @@ use serde_json::json;
 
 use super::args::{ElementArgs, FieldKind, KeyArgs, ValueArgs};
 use super::{KvContext, call};
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{receipt, whole};
 
-/// The write of a value in the place of what a read showed.
+/// Builds a put, which replaces the values of an earlier read if that read's context is given.
 pub(super) fn put(
     work: &KvContext<'_>,
     args: &KeyArgs,
@@ -23,7 +23,7 @@ pub(super) fn put(
     work.on_field(replacing(call, context), args, Field::Register)
 }
 
-/// The write that takes the place of what a read showed.
+/// Adds the context of an earlier read, so that the write replaces the values that the read returned.
 fn replacing(call: Call<Written>, context: Option<Etag>) -> Call<Written> {
     match context {
         Some(read) => call.context(read),
@@ -31,7 +31,7 @@ fn replacing(call: Call<Written>, context: Option<Etag>) -> Call<Written> {
     }
 }
 
-/// The write of a value that ends after this time.
+/// Adds a time to live to a write.
 pub(super) fn living(call: Call<Written>, ttl: Option<Duration>) -> Call<Written> {
     match ttl {
         Some(ttl) => call.ttl(ttl),
@@ -51,7 +51,7 @@ pub(super) async fn delete(
     done(work, call).await
 }
 
-/// What a compare-and-set that writes `new` has to find.
+/// The condition of a compare-and-set that writes `new`.
 pub(super) fn expect(
     work: &KvContext<'_>,
     new: &ValueArgs,
@@ -121,7 +121,7 @@ pub(super) async fn turn(work: &KvContext<'_>, args: KeyArgs, on: bool) -> Resul
     done(work, work.on_field(call, &args, Field::Flag)?).await
 }
 
-/// Makes the write, and tells a counter's new value, else the row's new version; neither where several rows were written.
+/// Runs a write, and prints the counter's new value or the row's new version. Prints neither if several rows were written.
 pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Code, Failure> {
     let call = match &work.repeats {
         Some(before) => call.repeat(before),
@@ -134,7 +134,7 @@ pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Co
         ..
     } = tokio::select! {
         written = call.fenced().into_future() => written?,
-        () = interrupt.heard() => return Err(Failure::Interrupted(Applied::Maybe, "")),
+        () = interrupt.received() => return Err(Failure::Interrupted(Applied::Maybe, "")),
     };
     work.output.explain(work.options.explain, &written.receipt);
     work.output.explain_fence(work.options.explain, fence);
@@ -158,5 +158,5 @@ pub(super) async fn done(work: &KvContext<'_>, call: Call<Written>) -> Result<Co
         };
         work.output.value(line.as_bytes())
     };
-    told(printed.map_err(Failure::afterwards), Code::Ok)
+    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }

@@ -23,7 +23,7 @@ const OPERATIONS: u32 = 200;
 /// Rows per region, used in turn.
 const ROWS: u32 = 20;
 
-/// How long the strong writes may take until every node knows them chosen.
+/// How long it may take until every node knows that the strong writes are chosen.
 const SETTLE_WITHIN: Duration = Duration::from_secs(15);
 
 /// WAN round trips that a receipt must show.
@@ -32,7 +32,7 @@ const ROUND_TRIPS: u32 = 1;
 /// One kind of operation in one region.
 struct Series {
     latency: Histogram<u64>,
-    /// Receipts by the round trips they show: 0, 1, 2, and 3 or more.
+    /// The number of receipts that show 0, 1, 2, and 3 or more round trips.
     round_trips: [u32; 4],
 }
 
@@ -51,13 +51,13 @@ impl Series {
         self.round_trips[trips.min(last)] += 1;
     }
 
-    /// How many receipts show other round trips than these.
+    /// The number of receipts whose round-trip count differs from `expected`.
     fn others(&self, expected: u32) -> u32 {
         let all: u32 = self.round_trips.iter().sum();
         all - self.round_trips[expected as usize]
     }
 
-    /// One row of the report; `ideal` is what the links alone cost.
+    /// One row of the report. `ideal` is the latency of the links alone.
     fn row(&self, region: &str, operation: &str, ideal: Duration, expected: u32) -> String {
         let at = |share: f64| self.latency.value_at_quantile(share) as f64 / 1000.0;
         let ideal = ideal.as_secs_f64() * 1000.0;
@@ -75,11 +75,11 @@ impl Series {
     }
 }
 
-/// How far what `hansa tune` says may be from what is measured, in percent.
+/// The maximum difference between the estimate of `hansa tune` and the measurement, in percent.
 const PREDICTED_WITHIN: f64 = 20.0;
 
-/// Runs it and prints the report to standard output. `Ok(false)` when a receipt shows other round
-/// trips than one, or `hansa tune` is far from what was measured.
+/// Runs the benchmark and prints the report to standard output. Returns `Ok(false)` if a receipt does not show exactly one round
+/// trip, or if the estimate of `hansa tune` is far from the measurement.
 ///
 /// # Errors
 /// When an operation fails, or the rows do not settle.
@@ -116,7 +116,7 @@ pub(crate) async fn run(cluster: &Cluster) -> Result<bool> {
     Ok(good)
 }
 
-/// What `hansa tune` says that each median is, and whether that is near enough.
+/// Compares each measured median with the estimate of `hansa tune`.
 async fn predictions(
     cluster: &Cluster,
     medians: &[(&str, &str, u64)],
@@ -183,7 +183,7 @@ async fn put(client: &Client, key: &str, number: u32) -> Result<Receipt> {
     Ok(written.context("a strong put failed")?.receipt)
 }
 
-/// Waits until no node has a strong value that it does not know chosen.
+/// Waits until every node knows that all its strong values are chosen.
 async fn settle(cluster: &Cluster) -> Result<()> {
     let settled = async {
         for node in 0..cluster.shape.nodes() {
@@ -193,7 +193,7 @@ async fn settle(cluster: &Cluster) -> Result<()> {
                 .await
                 .is_none_or(|it| it.unsettled > 0)
             {
-                // The nodes tell nobody: they have to be asked.
+                // The nodes do not announce this, so poll them.
                 sleep(LOOK_EVERY).await;
             }
         }
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_round_trips_are_counted_and_shown() {
+    fn report_counts_unexpected_round_trips() {
         let mut series = Series::new();
         for trips in [1, 1, 2, 9] {
             series.done(&Receipt {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_overhead_is_the_p50_above_the_links() {
+    fn overhead_is_the_median_minus_the_link_latency() {
         let mut series = Series::new();
         series.done(&Receipt {
             wan_round_trips: 2,

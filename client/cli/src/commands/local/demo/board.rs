@@ -15,7 +15,7 @@ pub(crate) const LEVELS: [Consistency; 3] = [
     Consistency::Strong,
 ];
 
-/// Longest latency that is told apart, microseconds; longer ones count as this one.
+/// The highest latency that is recorded exactly, in microseconds. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
 /// An empty histogram of latencies in microseconds, with this many significant digits, at most 3.
@@ -24,19 +24,19 @@ pub(crate) fn histogram(digits: u8) -> Histogram<u64> {
         clippy::expect_used,
         reason = "the constant bounds are in those of the crate"
     )]
-    Histogram::new_with_bounds(1, LATENCY_US_MAX, digits.min(3)).expect("the bounds are sound")
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, digits.min(3)).expect("the bounds are valid")
 }
 
-/// Counts one latency.
+/// Records one latency.
 pub(crate) fn count(histogram: &mut Histogram<u64>, time: Duration) {
     let microseconds = u64::try_from(time.as_micros()).unwrap_or(LATENCY_US_MAX);
     histogram.saturating_record(microseconds);
 }
 
-/// One region at one level, over one period.
+/// The statistics of one region at one level, over one period.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
-    /// Of operations that succeeded.
+    /// The latencies of successful operations.
     latency: Histogram<u64>,
     /// Operations that did not succeed.
     failed: u64,
@@ -69,22 +69,22 @@ impl Cell {
         self.latency.len()
     }
 
-    /// Operations that did not.
+    /// Operations that failed.
     pub(crate) fn failed(&self) -> u64 {
         self.failed
     }
 
-    /// Merges.
+    /// Operations that merged or absorbed a concurrent write.
     pub(crate) fn merges(&self) -> u64 {
         self.merges
     }
 
-    /// The worst staleness; `None` when no receipt told one.
+    /// The worst staleness, or `None` if no receipt reported any.
     pub(crate) fn staleness(&self) -> Option<Duration> {
         self.staleness
     }
 
-    /// A latency that this share of the operations did not exceed; `None` without operations.
+    /// The latency at this quantile, or `None` if no operation succeeded.
     pub(crate) fn quantile(&self, share: f64) -> Option<Duration> {
         let some = !self.latency.is_empty();
         some.then(|| Duration::from_micros(self.latency.value_at_quantile(share)))
@@ -109,7 +109,7 @@ impl Board {
         }
     }
 
-    /// What was counted since the last time.
+    /// Returns the statistics since the previous call, and resets them.
     pub(crate) fn take(&self) -> Cells {
         let mut cells = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *cells)
@@ -120,7 +120,7 @@ impl Board {
 pub(crate) mod tests {
     use super::*;
 
-    /// A receipt with what the board looks at.
+    /// A receipt with the fields that the board reads.
     pub(crate) fn receipt(milliseconds: u64, staleness: u64, merged: bool) -> Receipt {
         Receipt {
             level: Consistency::Eventual,
@@ -145,7 +145,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_period_is_counted_and_then_forgotten() {
+    fn take_returns_the_statistics_and_resets_them() {
         let board = Board::default();
         for (latency, staleness, merged) in [(1, 5, false), (2, 700, true), (900, 6, false)] {
             board.count(1, 2, &Ok(receipt(latency, staleness, merged)));

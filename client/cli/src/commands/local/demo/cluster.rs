@@ -18,7 +18,7 @@ use super::ready::{self, Nodes};
 use super::secure;
 use super::shape::{REGIONS, Shape};
 
-/// Everything that runs.
+/// The demo's running links, nodes and clients.
 pub(crate) struct Cluster {
     pub(crate) shape: Shape,
     pub(crate) ports: Ports,
@@ -26,18 +26,18 @@ pub(crate) struct Cluster {
     pub(crate) files: Files,
     pub(crate) links: Arc<Links>,
     pub(crate) launcher: Launcher,
-    /// One client per region that stays there.
+    /// One client per region. These clients do not fail over to other regions.
     pub(crate) clients: Vec<Client>,
     /// Time from the start until all links were up and all nodes voted.
     pub(crate) ready_after: Duration,
 }
 
 impl Cluster {
-    /// Starts links and nodes and waits until the cluster is ready, or until `stop` is done: then
-    /// there is none. After an error and after a stop nothing is left running.
+    /// Starts the links and nodes, and waits until the cluster is ready. Returns `None` if `stop` completes first. After an error
+    /// or a stop, nothing is left running.
     ///
     /// # Errors
-    /// When a port is taken, a directory can not be used, or a node does not get ready.
+    /// If a port is in use, a directory cannot be used, or a node does not become ready.
     pub(crate) async fn start(
         args: &DemoArgs,
         stop: impl Future<Output = ()>,
@@ -99,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Loads the data set unless a kept directory has it; the number of lines loaded.
+    /// Loads the data set, unless a kept directory already has it. Returns the number of lines loaded.
     ///
     /// # Errors
     /// When a write fails.
@@ -112,9 +112,9 @@ impl Cluster {
         Ok(lines)
     }
 
-    /// Stops everything; when it returns no process is left. Names the nodes that had to be killed.
+    /// Stops everything, and waits until all processes have exited. Returns the names of the nodes that had to be killed.
     pub(crate) async fn stop(self) -> Vec<String> {
-        // First the clients: nodes wait for open streams when they stop.
+        // Drop the clients first, because a stopping node waits for open streams.
         drop(self.clients);
         let killed = self.launcher.stop().await;
         if let Some(links) = Arc::into_inner(self.links) {
@@ -124,7 +124,7 @@ impl Cluster {
     }
 }
 
-/// Lets the node's own check look at the files before a child process trips over them.
+/// Validates the settings files with the node's own checks, before a child process fails on them.
 fn check_settings(shape: &Shape, files: &Files) -> Result<()> {
     use hansa_node::settings::Partial;
     let name = shape.node_name(0);

@@ -14,7 +14,7 @@ use super::shape::region_index;
 /// The data set itself.
 const LINES: &str = include_str!("../../../../data/demo.jsonl");
 
-/// Writes under way per region: enough to fill the nodes' group commits.
+/// The number of writes in flight per region, which is enough to fill the nodes' group commits.
 const IN_FLIGHT: usize = 64;
 
 /// One write of the data set.
@@ -40,7 +40,7 @@ enum Op {
     Incr,
 }
 
-/// What a line writes.
+/// The operation of a line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
     Put(String),
@@ -86,9 +86,8 @@ fn records() -> Result<Vec<Record>> {
         .collect()
 }
 
-/// Loads the data set at level eventual; `clients` has one client per region. With `resumed` an
-/// earlier, broken load may have written some of it: counters that are there already are left alone,
-/// everything else can be written twice. Returns the number of lines.
+/// Loads the data set at level `eventual`, and returns the number of lines. `clients` has one client per region. `resumed` means
+/// that an interrupted load may have written some lines. Existing counters are then skipped, and all other writes are idempotent.
 ///
 /// # Errors
 /// When a write fails.
@@ -120,8 +119,7 @@ async fn write(client: &Client, record: Record, resumed: bool) -> Result<()> {
         Change::Put(value) => client.put(keyspace, key, value),
         Change::Add(element) => client.add(keyspace, key, element),
         Change::Increment(amount) => {
-            // Only the home region writes a counter while the data set is loaded, so its own view
-            // says whether this was done.
+            // During loading, only the home region writes to a counter, so a local read shows whether this line was applied.
             let level = Consistency::Eventual;
             if resumed
                 && let Some(total) = client
@@ -147,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_set_is_whole() {
+    fn the_data_set_is_complete() {
         let records = records().unwrap();
         assert_eq!(records.len(), 2935);
         for home in 0..3 {
@@ -157,7 +155,7 @@ mod tests {
 
     #[test]
     fn every_row_is_written_by_one_line() {
-        // `resumed` rests on it, and that all lines are written side by side: nobody could tell which is the later one.
+        // `resumed` depends on this. So does concurrent loading, which gives the lines no defined order.
         let records = records().unwrap();
         let row = |it: &Record| {
             let element = match &it.change {
@@ -171,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_do_not_fit_are_refused() {
+    fn invalid_lines_are_rejected() {
         for line in [
             r#"{"keyspace":"k","key":"a","op":"put","element":"e","home":"us-east"}"#,
             r#"{"keyspace":"k","key":"a","op":"put","value":"v","home":"mars"}"#,

@@ -34,17 +34,17 @@ const EMPTY_KEYSPACES: [(&str, &str); 5] = [
 /// The shards of each empty keyspace. Few shards keep the demo's startup and background work small.
 const EMPTY_KEYSPACE_SHARDS: u16 = 8;
 
-/// Present once the data set is loaded.
+/// A marker file that exists once the data set is loaded.
 const LOADED: &str = "dataset-loaded";
 
-/// Says for which options a kept directory was made.
+/// The file that records the options with which a kept directory was created.
 const MADE_FOR: &str = "demo.txt";
 
 /// The directory of one demo.
 #[derive(Debug)]
 pub(crate) struct Files {
     path: PathBuf,
-    /// Removed with everything in it when this is dropped.
+    /// Dropping this deletes the directory and its contents.
     temporary: Option<TempDir>,
 }
 
@@ -52,7 +52,7 @@ impl Files {
     /// A new temporary directory, removed at the end.
     ///
     /// # Errors
-    /// When it can not be made.
+    /// If the directory cannot be created.
     pub(crate) fn temporary() -> Result<Files> {
         let made = tempfile::Builder::new().prefix("hansa-demo-").tempdir();
         let temporary = made
@@ -63,10 +63,11 @@ impl Files {
         })
     }
 
-    /// A directory that is kept and used again.
+    /// A directory that is kept and reused by later runs.
     ///
     /// # Errors
-    /// When it can not be made, or was made for another number of nodes or another engine. `engine` has `--secure` behind it where that is given.
+    /// If the directory cannot be created, or was created for a different number of nodes or a different engine. For a secure demo,
+    /// `engine` ends with `--secure`.
     pub(crate) fn kept(path: &Path, shape: &Shape, engine: &str) -> Result<Files> {
         let refused = || format!("cannot use --data-dir {}", path.display());
         fs::create_dir_all(path).with_context(refused)?;
@@ -97,12 +98,11 @@ impl Files {
         })
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Keeps a temporary directory after all.
+    /// Prevents a temporary directory from being deleted.
     pub(crate) fn keep(&mut self) {
         if let Some(temporary) = self.temporary.take() {
             self.path = temporary.keep();
@@ -114,8 +114,8 @@ impl Files {
         self.temporary.is_none()
     }
 
-    /// The cluster's id. New data is a new cluster: a session's token from an earlier demo is refused by name
-    /// instead of waiting for writes that are gone.
+    /// The cluster ID. Each temporary directory gets a new ID, so that a session token from an earlier demo is rejected instead of
+    /// waiting for writes that no longer exist.
     fn cluster(&self) -> String {
         match self.is_kept() {
             true => "demo".to_owned(),
@@ -128,10 +128,10 @@ impl Files {
         self.path.join(LOADED).exists()
     }
 
-    /// Remembers that the data set was loaded completely.
+    /// Records that the data set was loaded completely.
     ///
     /// # Errors
-    /// When the directory takes no file.
+    /// If the marker file cannot be written.
     pub(crate) fn set_loaded(&self) -> Result<()> {
         fs::write(self.path.join(LOADED), "").context("cannot write to the data directory")
     }
@@ -149,7 +149,7 @@ impl Files {
     /// Writes the topology and every node's settings.
     ///
     /// # Errors
-    /// When the directory takes no file.
+    /// If a file cannot be written.
     pub(crate) fn write_settings(
         &self,
         shape: &Shape,
@@ -181,7 +181,7 @@ impl Files {
         Ok(())
     }
 
-    /// Where the certificates of a secured demo lie.
+    /// The certificate directory of a secure demo.
     pub(crate) fn certs(&self) -> PathBuf {
         self.path.join(CERTS)
     }
@@ -199,7 +199,7 @@ impl Files {
     }
 }
 
-/// The topology file. The names need no quoting: they are ours.
+/// The text of the topology file. The names are constants that need no escaping.
 fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
     let mut text = format!("# Written by `hansa demo`.\ncluster_id = \"{cluster}\"\nepoch = 1\n");
     // Writing to a String does not fail, here and below.
@@ -229,7 +229,7 @@ fn keyspace(shape: &Shape, name: &str, value_type: &str) -> String {
 /// The cache of each node. All nodes share one machine, so the default would be too large.
 const CACHE: &str = "16MiB";
 
-/// One node's settings: it dials the nodes of other regions at its own links.
+/// The settings of one node, which dials the nodes of other regions through its own links.
 fn settings(
     shape: &Shape,
     ports: Ports,
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_directory_is_for_one_kind_of_demo() {
+    fn a_kept_directory_rejects_different_options() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("kept");
         let one = Shape::new(1, &[]);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_temporary_directory_goes_unless_it_is_kept() {
+    fn a_temporary_directory_is_deleted_unless_it_is_kept() {
         let files = Files::temporary().unwrap();
         let path = files.path().to_owned();
         drop(files);

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 use tokio::time::Instant;
 
-/// What a line records.
+/// The operation or event that a line records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Op {
@@ -37,13 +37,13 @@ pub(crate) enum Op {
 pub(crate) enum Status {
     /// It took effect.
     Ok,
-    /// It did not and never will.
+    /// It did not take effect, and never will.
     Fail,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Info,
 }
 
-/// One line, without what is the same on all lines of a run.
+/// One line, without the fields that are the same for the whole run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Line {
     pub(crate) process: u64,
@@ -107,7 +107,7 @@ struct Whole<'a> {
     line: &'a Line,
 }
 
-/// The file, or nowhere, and the run's clock.
+/// The optional history file, and the run's clock.
 #[derive(Debug)]
 pub(crate) struct History {
     run: String,
@@ -125,10 +125,10 @@ struct Out {
 }
 
 impl History {
-    /// Begins a run; without a path its lines are only counted.
+    /// Starts a run. Without a path, lines are only counted.
     ///
     /// # Errors
-    /// When the file can not be made.
+    /// If the file cannot be created.
     pub(crate) fn begin(path: Option<&Path>, seed: u64) -> Result<History> {
         let create = |path: &Path| {
             let made = File::create(path);
@@ -153,7 +153,7 @@ impl History {
 
     /// Nanoseconds since the run began.
     pub(crate) fn now_ns(&self) -> u64 {
-        // 584 years fit.
+        // A u64 holds 584 years of nanoseconds.
         self.started.elapsed().as_nanos() as u64
     }
 
@@ -176,7 +176,7 @@ impl History {
         }
     }
 
-    /// Adds a fault's begin or end.
+    /// Records the start or the end of a fault.
     pub(crate) fn nemesis(&self, what: &str) {
         let value = Some(what.into());
         self.write(&Line {
@@ -185,10 +185,10 @@ impl History {
         });
     }
 
-    /// Completes the file; the number of lines.
+    /// Completes the file, and returns the number of lines.
     ///
     /// # Errors
-    /// When any line could not be written: the file is of no use then.
+    /// If any line could not be written, which makes the file unusable.
     pub(crate) fn finish(&self) -> Result<u64> {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = out.failed.take();
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_have_the_fields_of_the_format_and_no_empty_ones() {
+    fn lines_follow_the_format_and_omit_empty_fields() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history.jsonl");
         let history = History::begin(Some(&path), 7).unwrap();
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_and_operation_stands_in_the_format() {
+    fn every_field_and_operation_is_documented() {
         let page = include_str!("../../../../../../docs/internals/history-format.md");
         let text = || Some("x".to_owned());
         let line = Line {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_can_not_be_made_is_named() {
+    fn error_names_the_file_that_cannot_be_created() {
         let error = History::begin(Some(Path::new("/nowhere/at/all")), 1).unwrap_err();
         assert!(
             error.to_string().contains("--history /nowhere/at/all"),

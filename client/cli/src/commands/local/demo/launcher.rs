@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use super::files::Files;
 use super::shape::Shape;
 
-/// How long a node may take to stop by itself; longer than it gives its own open requests.
+/// How long a node may take to stop gracefully. This is longer than the node waits for its open requests.
 const STOP_WITHIN: Duration = Duration::from_secs(12);
 
-/// A node that runs.
+/// A running node.
 struct NodeProcess {
     child: Child,
     /// Held open, never written: see [`super::lifeline`].
@@ -30,10 +30,10 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    /// Starts every node. Those that are up when one can not be started end with the return.
+    /// Starts every node. If one node cannot be started, the nodes that were already started are killed.
     ///
     /// # Errors
-    /// When a process can not be started or a log not be opened.
+    /// If a process cannot be started or a log cannot be opened.
     pub(crate) fn start(shape: &Shape, files: &Files) -> Result<Launcher> {
         let names: Vec<String> = (0..shape.nodes())
             .map(|node| shape.node_name(node))
@@ -45,10 +45,10 @@ impl Launcher {
         })
     }
 
-    /// Starts a node again that has ended.
+    /// Restarts a node that has exited.
     ///
     /// # Errors
-    /// When it still runs, or can not be started.
+    /// If the node is still running or cannot be started.
     pub(crate) fn restart(&mut self, node: usize, files: &Files) -> Result<()> {
         if self.running[node].is_some() {
             bail!("cannot restart {}: it is still running", self.names[node]);
@@ -57,10 +57,10 @@ impl Launcher {
         Ok(())
     }
 
-    /// Ends a node with SIGKILL and waits for it.
+    /// Kills a node with SIGKILL, and waits for it to exit.
     ///
     /// # Errors
-    /// When it did not run.
+    /// If the node was not running.
     pub(crate) async fn kill(&mut self, node: usize) -> Result<()> {
         let name = &self.names[node];
         let mut running = self.running[node]
@@ -73,7 +73,7 @@ impl Launcher {
             .with_context(|| format!("cannot kill {name}"))
     }
 
-    /// Nodes that ended without being told to, with how they did; each is reported once.
+    /// The nodes that have exited unexpectedly, with their exit statuses. Each node is reported once.
     pub(crate) fn ended(&mut self) -> Vec<(String, ExitStatus)> {
         let mut ended = Vec::new();
         for (name, slot) in self.names.iter().zip(&mut self.running) {
@@ -88,8 +88,8 @@ impl Launcher {
         ended
     }
 
-    /// Stops all nodes: SIGTERM, and SIGKILL for those that are not gone within 12 s. When it returns
-    /// none is left. Names those that had to be killed.
+    /// Stops all nodes with SIGTERM, and kills those that are still running after 12 s. Waits until all have exited, and returns
+    /// the names of the killed nodes.
     pub(crate) async fn stop(mut self) -> Vec<String> {
         for running in self.running.iter().flatten() {
             terminate(&running.child);
@@ -98,7 +98,7 @@ impl Launcher {
         for (name, slot) in self.names.iter().zip(&mut self.running) {
             let Some(running) = slot else { continue };
             if timeout(STOP_WITHIN, running.child.wait()).await.is_err() {
-                // An error means that it is gone: there is nothing left to do.
+                // An error means that the process has already exited.
                 let _ = running.child.kill().await;
                 killed.push(name.clone());
             }
@@ -108,10 +108,10 @@ impl Launcher {
 }
 
 fn terminate(child: &Child) {
-    // No id means that it has ended and was waited for.
+    // A child has no ID after it has exited and been reaped.
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(id) = id.and_then(Pid::from_raw) {
-        // It may end at this moment: the wait that follows tells.
+        // The process may have just exited. The wait that follows detects that.
         let _ = kill_process(id, Signal::TERM);
     }
 }
@@ -131,17 +131,17 @@ fn spawn(files: &Files, name: &str) -> Result<NodeProcess> {
         .stdin(Stdio::piped())
         .stdout(log)
         .stderr(errors)
-        // Ctrl-C on the terminal is for the demo, which stops its nodes in order.
+        // A separate process group keeps Ctrl-C from reaching the nodes, so that the demo can stop them in order.
         .process_group(0)
         .kill_on_drop(true);
-    // Variables win over files: what is meant for clients must not reach the nodes.
+    // Variables override settings files, so variables that are meant for clients must not reach the nodes.
     let ours = std::env::vars_os().map(|(name, _)| name);
     for variable in ours.filter(|name| name.as_encoded_bytes().starts_with(b"HANSA_")) {
         command.env_remove(variable);
     }
     let failed = || format!("cannot start node {name}");
     let mut child = command.spawn().with_context(failed)?;
-    // Out of the child: waiting for a child closes the input that it still holds.
+    // Take the pipe out of `child`, because waiting for a child closes its standard input.
     let lifeline = child.stdin.take();
     Ok(NodeProcess {
         child,

@@ -7,9 +7,9 @@ use std::io::{Read as _, stdin};
 
 use tokio::sync::oneshot;
 
-/// Returns when standard input has ended or can not be read.
+/// Returns when standard input reaches end-of-file or cannot be read.
 ///
-/// Reads on a thread of its own that nobody waits for: a runtime that ends must not wait for a read.
+/// The read runs on a detached thread, so that it cannot block the runtime's shutdown.
 pub(crate) async fn parent_gone() {
     let (tell, told) = oneshot::channel::<()>();
     let watch = move || {
@@ -22,9 +22,9 @@ pub(crate) async fn parent_gone() {
         .spawn(watch)
         .is_err()
     {
-        // Without the thread nobody watches: better to end now than to be left behind.
+        // Without the thread, the node could outlive the demo, so stop it now.
         return;
     }
-    // An error is the news: the sender is gone.
+    // The thread signals by dropping the sender, which makes this return an error.
     let _ = told.await;
 }

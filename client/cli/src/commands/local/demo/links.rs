@@ -16,14 +16,14 @@ use hansa_linkproxy::{Cut, Direction, DirectionSettings, Link, LinkSettings};
 use super::ports::Ports;
 use super::shape::{REGIONS, Shape};
 
-/// A link as planned: who dials whom through it.
+/// The nodes, addresses and delay of one link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PlannedLink {
     /// The node that dials.
     pub(crate) from: usize,
     /// The node that is dialled.
     pub(crate) to: usize,
-    /// Where the proxy listens: what `from` dials.
+    /// The proxy's address, which `from` dials.
     pub(crate) listen: SocketAddr,
     /// Where `to` listens for peers.
     pub(crate) target: SocketAddr,
@@ -36,7 +36,7 @@ pub(crate) fn count(shape: &Shape) -> usize {
     pairs(shape).count()
 }
 
-/// The ordered pairs of nodes that lie in different regions.
+/// The ordered pairs of nodes that are in different regions.
 fn pairs(shape: &Shape) -> impl Iterator<Item = (usize, usize)> {
     let nodes = shape.nodes();
     let all = (0..nodes).flat_map(move |from| (0..nodes).map(move |to| (from, to)));
@@ -55,22 +55,21 @@ pub(crate) fn plan(shape: &Shape, ports: Ports) -> Vec<PlannedLink> {
     pairs(shape).enumerate().map(planned).collect()
 }
 
-/// Which way, seen from the region that is cut or healed.
+/// The direction of a cut, relative to the region that is cut or healed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CutDirection {
-    /// Both.
     Both,
-    /// What the region receives.
+    /// The traffic that the region receives.
     Inbound,
-    /// What the region sends.
+    /// The traffic that the region sends.
     Outbound,
 }
 
-/// What is cut. Every cut remembers the region it was made for, so that healing one region leaves
-/// what another region was cut for.
+/// The active cuts. Each cut records the region that it was requested for, so that healing one region does not remove the cuts of
+/// another region.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Cuts {
-    /// (region it was made for, sending region, receiving region).
+    /// (region that the cut was requested for, sending region, receiving region).
     made: BTreeSet<(usize, usize, usize)>,
 }
 
@@ -90,12 +89,12 @@ impl Cuts {
         }
     }
 
-    /// Whether nothing gets from one region to another.
+    /// Whether the traffic from one region to another is cut.
     fn covers(&self, from: usize, to: usize) -> bool {
         self.made.iter().any(|(_, a, b)| (*a, *b) == (from, to))
     }
 
-    /// What a link of two regions is to do, forward and backward.
+    /// The state of a link between two regions, forward and backward.
     fn of(&self, from: usize, to: usize) -> [Cut; 2] {
         [(from, to), (to, from)].map(|(from, to)| match self.covers(from, to) {
             true => Cut::Blackhole,
@@ -111,7 +110,7 @@ struct RunningLink {
     link: Link,
 }
 
-/// All links, running. Dropping them stops them.
+/// All running links. Dropping this stops them.
 pub(crate) struct Links {
     links: Vec<RunningLink>,
     cuts: Mutex<Cuts>,
@@ -121,7 +120,7 @@ impl Links {
     /// Starts every link. The nodes need not be up.
     ///
     /// # Errors
-    /// When a port can not be had.
+    /// If a port cannot be bound.
     pub(crate) async fn start(shape: &Shape, plan: &[PlannedLink]) -> Result<Links> {
         let mut links = Vec::with_capacity(plan.len());
         for planned in plan {
@@ -149,9 +148,8 @@ impl Links {
         })
     }
 
-    /// Cuts (`cut`) or heals the links of a region, all or those with one other region. Returns how
-    /// many directions of links changed. A cut is a black hole: connections stay up, nothing passes,
-    /// and what is held passes after the heal.
+    /// Cuts or heals a region's links: all of them, or only the links to `peer`. Returns the number of link directions that
+    /// changed. A cut is a black hole: connections stay open, and their data is held back until the cut is healed.
     pub(crate) fn set(
         &self,
         region: usize,
@@ -159,7 +157,7 @@ impl Links {
         way: CutDirection,
         cut: bool,
     ) -> u32 {
-        // The lock is held to the end: of two changes at once, the second has the last word.
+        // Hold the lock until the end, so that concurrent changes are applied one after the other.
         let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
         cuts.change(region, peer, way, cut);
         let mut changed = 0;
@@ -181,7 +179,7 @@ impl Links {
         changed
     }
 
-    /// Bytes taken from both ends of all links since their start, by pair of nodes (lower number first).
+    /// The bytes that the links have read in both directions since they started, by pair of nodes (lower number first).
     pub(crate) fn bytes_by_pair(&self) -> BTreeMap<(usize, usize), u64> {
         let mut pairs = BTreeMap::new();
         for RunningLink { planned, link, .. } in &self.links {
@@ -193,14 +191,13 @@ impl Links {
         pairs
     }
 
-    /// What is cut now, for people: `ap-northeast`, or `us-east (inbound)` when only some of its
-    /// directions are. Empty when all is open.
+    /// Describes the active cuts, such as `ap-northeast`, or `us-east (inbound)` for a partial cut.
     pub(crate) fn cut_now(&self) -> Vec<String> {
         let cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
         describe(&cuts)
     }
 
-    /// Ends all links and frees their ports.
+    /// Stops all links and frees their ports.
     pub(crate) async fn shutdown(self) {
         for running in self.links {
             running.link.shutdown().await;

@@ -27,13 +27,13 @@ use super::table::{LEGEND, Lag, Screen, View};
 use super::workload::Workload;
 use crate::terminal::hint::{invocation, quoted};
 
-/// Time between two drawings.
+/// The time between two redraws.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Shows the demo until the caller drops this, or the screen is gone.
+/// Shows the live view until the future is dropped or standard output is closed.
 ///
 /// # Errors
-/// When the admin port can not be had.
+/// If the admin port cannot be bound.
 pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<()> {
     let (news, mut told) = mpsc::unbounded_channel();
     let _orders =
@@ -43,11 +43,11 @@ pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<
     let _workload = Workload::start(&cluster.clients, &board);
     let terminal = io::stdout().is_terminal();
     let mut screen = Screen::new(terminal);
-    // Beside the data: a token of an earlier demo would be another cluster's.
+    // Store the session with the data, because a token from an earlier demo would belong to another cluster.
     let session = cluster.files.path().join("me.token").display().to_string();
     let certs = cluster.nodes.certs.is_some().then(|| cluster.files.certs());
     let hints = hints(&cluster.shape, &cluster.nodes, &session, certs.as_deref());
-    // A terminal has it under every table.
+    // On a terminal, the legend is printed under every table.
     let legend = if terminal { "" } else { LEGEND };
     if !show(&(hints + legend)) {
         return Ok(());
@@ -80,7 +80,7 @@ pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<
     }
 }
 
-/// Prints; `false` when nobody reads any more.
+/// Prints the text. Returns `false` if standard output is closed.
 fn show(text: &str) -> bool {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())
@@ -88,7 +88,7 @@ fn show(text: &str) -> bool {
         .is_ok()
 }
 
-/// The nodes that ended by themselves since the last time, as news.
+/// Messages about the nodes that have exited unexpectedly since the previous call.
 fn ended(cluster: &mut Cluster, screen: &mut Screen) -> String {
     let ended = cluster.launcher.ended();
     let text = |(name, how): (String, ExitStatus)| {
@@ -102,11 +102,11 @@ fn ended(cluster: &mut Cluster, screen: &mut Screen) -> String {
     ended.into_iter().map(text).collect()
 }
 
-/// The command that starts an ended node again, where its settings find their files.
+/// Instructions for restarting an exited node, in the directory that its settings refer to.
 fn restart(files: &Files, name: &str) -> String {
     let folder = quoted(&files.path().to_string_lossy());
     let settings = quoted(&format!("{name}.toml"));
-    // The path, not the form with cargo: that one works in the repository only.
+    // Print the executable's path, because `cargo run` works only inside the repository.
     let program = std::env::current_exe().unwrap_or_else(|_| "hansa".into());
     let program = quoted(&program.to_string_lossy());
     format!(
@@ -116,7 +116,7 @@ fn restart(files: &Files, name: &str) -> String {
     )
 }
 
-/// How the regions' replication stands, and the names of the nodes that do not answer.
+/// Returns the replication lag of each region, and the names of the nodes that do not respond.
 async fn look(shape: &Shape, nodes: &Nodes) -> ([Lag; REGIONS.len()], Vec<String>) {
     let mut asked = JoinSet::new();
     for node in 0..shape.nodes() {
@@ -152,7 +152,7 @@ fn schedule(
                 sleep_until(ready + at).await;
                 let changed = links.set(cut.region, None, CutDirection::Both, is_cut);
                 let name = cut.region_name();
-                // Without a reader nobody wants the news.
+                // If the receiver is gone, the message is not needed.
                 let _ = news.send(format!(
                     "{done} {name}: {changed} link directions, as scheduled"
                 ));
@@ -162,7 +162,7 @@ fn schedule(
     running
 }
 
-/// Commands to try in a second terminal. They work as printed, with shifted ports, too.
+/// Commands to try in a second terminal. They work as printed, even with shifted ports.
 fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> String {
     let ports = nodes.ports;
     let hansa = invocation();
@@ -208,7 +208,7 @@ fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> S
     )
 }
 
-/// Where the nodes answer, a line per region, and all of it for the environment.
+/// The nodes' endpoints, as one line per region and as a value for the environment variable.
 fn endpoints(shape: &Shape, nodes: &Nodes) -> String {
     let (mut lines, mut all) = (String::new(), Vec::new());
     for (region, name) in REGIONS.into_iter().enumerate() {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_is_named_in_its_region() {
+    fn endpoints_list_every_node_under_its_region() {
         let shape = Shape::new(3, &[]);
         let nodes = nodes(BASE_DEFAULT, 9, 54);
         let text = hints(&shape, &nodes, "me.token", Some(Path::new("/a b/certs")));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_node_is_started_again_by_the_command_that_is_printed() {
+    fn restart_hint_has_the_command_that_starts_the_node() {
         let files = Files::temporary().unwrap();
         let text = restart(&files, "us-east-1");
         let folder = format!("(cd {} && ", files.path().display());

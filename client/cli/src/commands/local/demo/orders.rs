@@ -13,14 +13,14 @@ use tokio::task::JoinHandle;
 use super::links::{CutDirection, Links};
 use super::shape::region_index;
 
-/// Carries orders to the links, and tells the screen about them.
+/// Applies cut and heal requests to the links, and reports them to the live view.
 struct LinkController {
     links: Arc<Links>,
     news: mpsc::UnboundedSender<String>,
 }
 
 impl LinkController {
-    fn carry_out(&self, change: &LinkChange) -> Result<u32, String> {
+    fn apply_change(&self, change: &LinkChange) -> Result<u32, String> {
         let index = |name: &str| region_index(name).map_err(|error| error.to_string());
         let region = index(&change.region)?;
         let peer = change.peer_region.as_deref().map(index).transpose()?;
@@ -37,7 +37,7 @@ impl LinkController {
         };
         let changed = self.links.set(region, peer, way, change.cut);
         let done = if change.cut { "cut" } else { "healed" };
-        // Without a reader nobody wants the news.
+        // If the receiver is gone, the message is not needed.
         let _ = self.news.send(format!(
             "{done} {}: {changed} link directions",
             change.region
@@ -47,28 +47,28 @@ impl LinkController {
 }
 
 impl Controls for LinkController {
-    // Written out as the trait's attribute would: the answer is there at once.
-    fn set<'desk, 'answer>(
-        &'desk self,
+    // This is the signature that `async_trait` would generate. The future is ready immediately.
+    fn set<'controller, 'answer>(
+        &'controller self,
         change: LinkChange,
     ) -> Pin<Box<dyn Future<Output = Result<u32, String>> + Send + 'answer>>
     where
-        'desk: 'answer,
+        'controller: 'answer,
         Self: 'answer,
     {
-        let done = self.carry_out(&change);
+        let done = self.apply_change(&change);
         Box::pin(async move { done })
     }
 }
 
-/// The running admin service; ends when it is dropped.
+/// The running admin service. Dropping it stops the service.
 pub(crate) struct AdminServer(JoinHandle<()>);
 
 impl AdminServer {
-    /// Serves on `address`; what is done is also sent to `news`.
+    /// Serves on `address`, and reports each change to `news`.
     ///
     /// # Errors
-    /// When the port can not be had.
+    /// If the port cannot be bound.
     pub(crate) async fn serve(
         address: SocketAddr,
         links: Arc<Links>,
@@ -80,12 +80,12 @@ impl AdminServer {
                  different ports"
             )
         })?;
-        let desk: Arc<dyn Controls> = Arc::new(LinkController {
+        let controller: Arc<dyn Controls> = Arc::new(LinkController {
             links,
             news: news.clone(),
         });
         Ok(AdminServer(tokio::spawn(async move {
-            let served = serve_links(listener, desk, std::future::pending()).await;
+            let served = serve_links(listener, controller, std::future::pending()).await;
             if let Err(error) = served {
                 let _ = news.send(format!("the demo's admin service stopped: {error}"));
             }
@@ -122,10 +122,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn orders_are_carried_out_and_told() {
+    async fn link_changes_are_applied_and_reported() {
         let links = links().await;
         let (news, mut told) = mpsc::unbounded_channel();
-        // The service binds by itself: a port that was free a moment ago.
+        // The service binds the port itself, so pick a port that was free a moment ago.
         let free = TcpListener::bind("127.0.0.1:0")
             .await
             .unwrap()

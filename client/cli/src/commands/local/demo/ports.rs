@@ -14,20 +14,20 @@ use anyhow::{Result, bail};
 
 use super::shape::{NODES_PER_REGION_MAX, REGIONS};
 
-/// Base of the ports unless told otherwise.
+/// The default base port.
 pub(crate) const BASE_DEFAULT: u16 = 7100;
 
-/// The lowest base: a port below it takes rights that a demo should not have.
+/// The lowest base port. Lower ports require privileges that a demo should not have.
 const BASE_MIN: u16 = 1024;
 
-// Every kind of port of a node has 100 numbers to itself.
+// Each kind of node port has a range of 100 numbers.
 const _: () = assert!(NODES_PER_REGION_MAX as usize * REGIONS.len() < 100);
 
 const CLIENTS: u16 = 1;
 const METRICS: u16 = 101;
 const PEERS: u16 = 201;
 
-/// Who listens where.
+/// The port assignment of a demo.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Ports {
     base: u16,
@@ -49,7 +49,7 @@ impl Ports {
                  started"
             );
         }
-        // Both are below 65536: their sum is.
+        // Both counts fit in a u16, because their sum does.
         let (nodes, links) = (nodes as u16, links as u16);
         Ok(Ports { base, nodes, links })
     }
@@ -79,7 +79,7 @@ impl Ports {
         local(self.base + PEERS + self.nodes + link as u16)
     }
 
-    /// All of them, with what they are for.
+    /// All addresses, each with its purpose.
     fn all(self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
         let nodes = move || 0..usize::from(self.nodes);
         let links = 0..usize::from(self.links);
@@ -90,10 +90,10 @@ impl Ports {
             .chain(links.map(move |link| (self.link(link), "a simulated WAN link")))
     }
 
-    /// Looks whether every port can be had, before anything is started.
+    /// Checks that every port is free, before anything is started.
     ///
     /// # Errors
-    /// Names the first port that can not, and the flag that shifts them.
+    /// If a port is in use. The error names the first such port, and the flag that shifts the ports.
     pub(crate) fn check_free(self) -> Result<()> {
         for (address, what) in self.all() {
             if let Err(error) = TcpListener::bind(address) {
@@ -136,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn no_port_is_given_twice() {
+    fn no_port_is_assigned_twice() {
         let ports = Ports::new(9000, 15, 150).unwrap();
         let all: BTreeSet<_> = ports.all().map(|(address, _)| address).collect();
         assert_eq!(all.len(), 1 + 3 * 15 + 150);
     }
 
     #[test]
-    fn a_base_out_of_bounds_is_refused() {
+    fn a_base_out_of_range_is_rejected() {
         for base in [0, 80, 1023, 65_327, 65_400] {
             let error = Ports::new(base, 3, 6).unwrap_err().to_string();
             assert!(error.contains("choose 1024 to 65326"), "{error}");
@@ -154,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named_with_the_flag() {
+    fn error_names_the_busy_port_and_the_flag() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
-        // As the admin port of a demo; the others may be free or not.
+        // The occupied port becomes the demo's admin port. The other ports may or may not be free.
         let Ok(ports) = Ports::new(port, 3, 6) else {
-            // The system gave a port too high for a base: nothing to look at.
+            // The system chose a port that is too high for a base, so there is nothing to test.
             return;
         };
         let error = ports.check_free().unwrap_err().to_string();

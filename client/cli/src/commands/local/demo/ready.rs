@@ -12,20 +12,20 @@ use super::launcher::Launcher;
 use super::ports::Ports;
 use super::shape::Shape;
 
-/// How long the cluster may take. It takes about a second; a loaded machine takes longer.
+/// How long the cluster may take to become ready. It normally takes about a second, but longer on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a question to one node may take.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout of a request to one node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two looks. The nodes tell nobody when they are ready: they have to be asked.
+/// The polling interval. The nodes do not announce that they are ready.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Where the nodes answer, and as whom the demo asks them.
+/// The nodes' addresses, and the credentials that the demo uses for them.
 #[derive(Clone, Debug)]
 pub(crate) struct Nodes {
     pub(crate) ports: Ports,
-    /// Of a secured demo.
+    /// Present in a secure demo.
     pub(crate) certs: Option<Certs>,
 }
 
@@ -39,7 +39,7 @@ impl Nodes {
         format!("{scheme}://{}", self.ports.client(node))
     }
 
-    /// How a node sees itself and its peers; `None` when it does not answer.
+    /// A node's status, or `None` if the node does not respond.
     pub(crate) async fn status(&self, node: usize) -> Option<StatusReply> {
         self.admin(node).await?.status().await.ok()
     }
@@ -47,12 +47,12 @@ impl Nodes {
     /// A connection to a node's admin service; `None` when it does not answer.
     pub(crate) async fn admin(&self, node: usize) -> Option<Admin> {
         let url = self.url(node);
-        let admin = Admin::connect_with(&url, self.certs.as_ref(), ASK_WITHIN).await;
+        let admin = Admin::connect_with(&url, self.certs.as_ref(), REQUEST_TIMEOUT).await;
         admin.ok()
     }
 }
 
-/// Whether a node votes, takes writes and reaches all its peers.
+/// Whether a node votes, accepts writes and reaches all its peers.
 pub(crate) fn is_ready(status: &StatusReply) -> bool {
     status.standing == i32::from(Standing::Voting)
         && status.writable
@@ -63,7 +63,7 @@ pub(crate) fn is_ready(status: &StatusReply) -> bool {
 /// Waits until all nodes are ready.
 ///
 /// # Errors
-/// When a node ends, or not all are ready within 30 s; with what is missing and the end of a log.
+/// If a node exits, or if not all nodes are ready within 30 s. The error includes the cause and the last lines of a log.
 pub(crate) async fn wait(
     shape: &Shape,
     nodes: &Nodes,
@@ -97,7 +97,7 @@ pub(crate) async fn wait(
     Ok(())
 }
 
-/// What a node lacks to be ready.
+/// Explains why a node is not ready.
 fn explain(status: Option<&StatusReply>) -> String {
     let Some(status) = status else {
         return "it is not responding".to_owned();

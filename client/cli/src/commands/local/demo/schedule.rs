@@ -10,7 +10,7 @@ use super::shape::{REGIONS, region_index};
 /// One `--cut`: all links of a region are black holes for a while.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ScheduledCut {
-    /// The region's position.
+    /// The region's index.
     pub(crate) region: usize,
     /// When it begins, counted from when the demo is ready.
     pub(crate) from: Duration,
@@ -45,7 +45,7 @@ impl FromStr for ScheduledCut {
     }
 }
 
-/// A whole number of `ms`, `s` or `m`.
+/// Parses an integer with the unit `ms`, `s` or `m`.
 fn time(text: &str) -> Result<Duration> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_are_read() {
+    fn valid_cuts_are_parsed() {
         let cut: ScheduledCut = "ap-northeast@1500ms..1m".parse().unwrap();
         assert_eq!(cut.region_name(), "ap-northeast");
         assert_eq!(cut.from, Duration::from_millis(1500));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_cuts_say_what_is_wrong() {
+    fn invalid_cuts_get_specific_errors() {
         for (text, part) in [
             ("us-east", "REGION@FROM..UNTIL"),
             ("us-east@20s", "REGION@FROM..UNTIL"),

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::connect::samples::Samples;
 
-/// How long a page may take.
+/// The timeout for fetching the page.
 const WITHIN: Duration = Duration::from_secs(5);
 
 /// The largest page that is read, in bytes.
@@ -19,7 +19,7 @@ const PAGE_BYTES_MAX: u64 = 4 << 20;
 /// The sum of a counter over all its series that carry every one of `labels`.
 ///
 /// # Errors
-/// When the page can not be read or has no such series.
+/// If the page cannot be read or has no such series.
 pub(crate) async fn counter(page: SocketAddr, name: &str, labels: &[(&str, &str)]) -> Result<u64> {
     let text = timeout(WITHIN, read(page)).await;
     let text = text

@@ -16,17 +16,17 @@ use hansa_node::cipher::fresh_secret;
 use super::shape::REGIONS;
 use crate::commands::security::authority::{self, Authority, Names, USER_DAYS};
 
-/// The folder of certificates.
+/// The name of the certificate directory.
 pub(super) const CERTS: &str = "certs";
 
-/// Its further keyspaces, as the topology file has them.
+/// The additional keyspaces of a secure demo, in the syntax of the topology file.
 pub(super) const KEYSPACES: [&str; 3] = [
     "name = \"profiles-de\"\ntype = \"register\"\nregions = [\"eu-central\"]\nresidency = \"restricted\"\npart_of = \"profiles\"\nprefix = \"de/\"",
     "name = \"people\"\ntype = \"keys\"",
     "name = \"patients\"\ntype = \"register\"\nencrypted_by = \"people\"",
 ];
 
-/// Those with a certificate, beside root.
+/// The users that get a certificate, besides root.
 const USERS: [&str; 2] = ["shop", "auditor"];
 
 const RULES: &str = r#"
@@ -38,10 +38,10 @@ users.auditor.roles = ["auditor"]
 users.anonymous.roles = ["monitoring"]
 "#;
 
-/// How long the rules may take, with the longest round trips that a demo can have.
+/// How long applying the access rules may take, with the longest round trips that a demo allows.
 const APPLY_WITHIN: Duration = Duration::from_secs(30);
 
-/// Makes the certificates and each region's key in a demo's directory, as far as they are missing.
+/// Creates any missing certificates and region keys in the demo's directory.
 pub(super) fn prepare(dir: &Path) -> Result<Certs> {
     let certs = dir.join(CERTS);
     let made = authority::create(&dir.join("topology.toml"), &certs).and_then(|_| {
@@ -70,7 +70,7 @@ pub(super) fn prepare(dir: &Path) -> Result<Certs> {
     Ok(Certs::new(certs).user(authority::ROOT))
 }
 
-/// Gives the nodes at these addresses their first rules, unless a kept directory has some.
+/// Applies the initial access rules through these nodes, unless a kept directory already has rules.
 pub(super) async fn apply_rules(urls: impl Iterator<Item = String>, root: &Certs) -> Result<()> {
     for url in urls {
         let node = Admin::connect_with(&url, Some(root), APPLY_WITHIN).await?;
@@ -82,7 +82,7 @@ pub(super) async fn apply_rules(urls: impl Iterator<Item = String>, root: &Certs
     Ok(())
 }
 
-/// What to try.
+/// Commands to try in a secure demo.
 pub(super) fn hints(hansa: &str) -> String {
     format!(
         "\

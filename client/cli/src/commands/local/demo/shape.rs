@@ -11,10 +11,10 @@ pub(crate) const REGIONS: [&str; 3] = ["us-east", "eu-central", "ap-northeast"];
 /// How many nodes a region may have.
 pub(crate) const NODES_PER_REGION_MAX: u16 = 5;
 
-/// Longest round trip that can be asked for, milliseconds.
+/// The longest round-trip time that can be configured, in milliseconds.
 pub(crate) const RTT_MS_MAX: u64 = 10_000;
 
-/// Round trips that hold unless told otherwise, milliseconds: us-eu, us-ap, eu-ap.
+/// The default round-trip times in milliseconds: us-eu, us-ap, eu-ap.
 const RTT_MS_DEFAULT: [(usize, usize, u64); 3] = [(0, 1, 90), (0, 2, 150), (1, 2, 220)];
 
 /// One `A:B=MS` of `--rtt`.
@@ -45,10 +45,10 @@ impl FromStr for Rtt {
     }
 }
 
-/// The position of a region.
+/// The index of a region.
 ///
 /// # Errors
-/// When the demo has no such region; names those it has.
+/// If the demo has no such region. The error lists the demo's regions.
 pub(crate) fn region_index(name: &str) -> Result<usize> {
     let found = REGIONS.iter().position(|region| *region == name);
     found.with_context(|| {
@@ -66,7 +66,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// The default round trips, replaced by those in `rtts`; the last one for a pair counts.
+    /// Uses the default round-trip times, overridden by `rtts`. If a pair is repeated, its last value wins.
     pub(crate) fn new(nodes_per_region: u16, rtts: &[Rtt]) -> Shape {
         let mut rtt = [[Duration::ZERO; REGIONS.len()]; REGIONS.len()];
         let defaults = RTT_MS_DEFAULT.map(|(a, b, ms)| Rtt {
@@ -84,14 +84,13 @@ impl Shape {
         }
     }
 
-    /// Nodes of all regions.
+    /// The total number of nodes.
     pub(crate) fn nodes(&self) -> usize {
         usize::from(self.nodes_per_region) * REGIONS.len()
     }
 
-    /// The region of a node. Numbers go round the regions, so that the first three nodes are one of
-    /// each region, whatever the number of nodes: the client ports that the command line tries by
-    /// itself stay the same.
+    /// The region of a node. Nodes are assigned to regions round-robin, so the first three nodes are always in different regions.
+    /// The default client ports of the command line therefore do not depend on the number of nodes.
     pub(crate) fn region_of(&self, node: usize) -> usize {
         node % REGIONS.len()
     }
@@ -112,15 +111,15 @@ impl Shape {
         self.rtt[a][b]
     }
 
-    /// The shortest round trip in which `region` reaches a majority of regions: what one round of a
-    /// strong operation can cost at best.
+    /// The shortest round trip in which `region` reaches a majority of regions. This is the minimum latency of one round of a
+    /// strong operation.
     pub(crate) fn majority_round_trip(&self, region: usize) -> Duration {
         let mut others: Vec<Duration> = (0..REGIONS.len())
             .filter(|other| *other != region)
             .map(|other| self.round_trip(region, other))
             .collect();
         others.sort();
-        // The region itself is one of the majority.
+        // The region itself counts toward the majority.
         others[REGIONS.len() / 2 - 1]
     }
 }
@@ -134,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_majority_of_the_default_is_90_90_150() {
+    fn default_majority_round_trips_are_90_90_and_150_ms() {
         assert_eq!(milliseconds(&Shape::new(1, &[])), [90, 90, 150]);
     }
 
     #[test]
-    fn round_trips_can_be_replaced_and_the_last_counts() {
+    fn the_last_round_trip_override_wins() {
         let rtts = [
             "us-east:eu-central=7",
             "ap-northeast:us-east=5",
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_round_trips_say_what_is_wrong() {
+    fn invalid_round_trips_get_specific_errors() {
         for (text, part) in [
             ("us-east=90", "REGION:REGION"),
             ("us-east:eu-central", "REGION:REGION"),
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_three_nodes_are_one_of_each_region() {
+    fn the_first_three_nodes_are_in_different_regions() {
         let shape = Shape::new(2, &[]);
         let names: Vec<String> = (0..shape.nodes())
             .map(|node| shape.node_name(node))

@@ -44,30 +44,30 @@ use super::history::History;
 use super::ready::LOOK_EVERY;
 use super::shape::REGIONS;
 
-/// The region that is cut off.
+/// The region that is isolated.
 const CUT_REGION: usize = 2;
 
-/// The node that is killed: the first one of eu-central, on the majority's side of the cut.
+/// The node that is killed: the first node of eu-central, on the majority side of the cut.
 const KILLED_NODE: usize = 1;
 
-/// Between the two cuts when a region has several nodes.
+/// The pause between the two cuts, if a region has several nodes.
 const BETWEEN_CUTS: Duration = Duration::from_secs(2);
 
-/// How long the load goes on after the heal, so that both sides meet under it.
+/// How long the load continues after the heal, so that the two sides reconnect under load.
 const LOAD_AFTER_HEAL: Duration = Duration::from_secs(2);
 
 /// How long the cluster may take to be ready again after a heal.
 const HEAL_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a run found out, in the order of the story.
+/// The measurements of a run, in the order of its steps.
 pub(crate) type SmokeResults = Map<String, Json>;
 
-/// Runs the story on a cluster that is ready and loaded, and prints one JSON line of figures. The
-/// verdict is in it: `"ok": true`, or `false` and `"error"`.
+/// Runs the test on a cluster that is ready and loaded, and prints one JSON line with the measurements and the verdict. The verdict
+/// is either `"ok": true`, or `"ok": false` with an `"error"`.
 pub(crate) async fn run(cluster: &mut Cluster, history: Option<&Path>) -> bool {
     let started = Instant::now();
     let mut figures = SmokeResults::new();
-    let outcome = story(cluster, history, &mut figures).await;
+    let outcome = run_steps(cluster, history, &mut figures).await;
     let mut line = Map::new();
     line.insert("demo".to_owned(), "smoke".into());
     line.insert("ok".to_owned(), outcome.is_ok().into());
@@ -78,55 +78,56 @@ pub(crate) async fn run(cluster: &mut Cluster, history: Option<&Path>) -> bool {
     line.append(&mut figures);
     line.insert("seconds".to_owned(), started.elapsed().as_secs().into());
     let line = format!("{}\n", Json::Object(line));
-    // Figures that nobody could read prove nothing.
+    // The test fails if its results cannot be printed.
     let shown = std::io::stdout().write_all(line.as_bytes()).is_ok();
     outcome.is_ok() && shown
 }
 
-async fn story(
+async fn run_steps(
     cluster: &mut Cluster,
     path: Option<&Path>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     figures.insert("ready_ms".to_owned(), millis(cluster.ready_after));
     let history = History::begin(path, rand::random())?;
-    let desk = Arc::new(SharedRunState::new(history, cluster.clients.clone()));
+    let run_state = Arc::new(SharedRunState::new(history, cluster.clients.clone()));
 
     step("testing every consistency level from every region");
-    levels::run(&desk).await?;
+    levels::run(&run_state).await?;
 
     step("starting background load in all regions");
-    let load = Load::start(&desk);
-    let outcome = bad_days(cluster, &desk, figures).await;
+    let load = Load::start(&run_state);
+    let outcome = inject_faults(cluster, &run_state, figures).await;
     load.stop().await;
     outcome?;
 
     step("checking that all replicas converge and no acknowledged write is missing");
-    final_state::run(cluster, &desk, figures).await?;
+    final_state::run(cluster, &run_state, figures).await?;
     step("measuring the network traffic of the idle cluster");
     quiet::run(cluster, figures).await?;
-    summarise(&desk, figures)?;
+    summarise(&run_state, figures)?;
     step("all checks passed");
     Ok(())
 }
 
-/// The faults, under load.
-async fn bad_days(
+/// Injects the faults while the load runs.
+async fn inject_faults(
     cluster: &mut Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     step("writing from 64 concurrent clients in one region");
-    burst::run(cluster, desk, figures).await?;
+    burst::run(cluster, run_state, figures).await?;
 
     step(&format!(
         "cutting outbound traffic from {}",
         REGIONS[CUT_REGION]
     ));
-    one_way::run(cluster, desk, figures).await?;
+    one_way::run(cluster, run_state, figures).await?;
     if cluster.shape.nodes() > REGIONS.len() {
-        // With several nodes per region the last second before a cut holds sessions up (docs/reference/guarantees.md):
-        // let the regions hear of each other first. With one node per region the next cut comes at once.
+        // With several nodes per region, writes from the last second before a cut can block sessions
+        // (docs/reference/guarantees.md), so let the regions catch up first. With one node per region, the next cut follows
+        // immediately.
         sleep(BETWEEN_CUTS).await;
     }
 
@@ -134,31 +135,31 @@ async fn bad_days(
         "cutting off {} in both directions",
         REGIONS[CUT_REGION]
     ));
-    cut::run(cluster, desk, figures).await?;
+    cut::run(cluster, run_state, figures).await?;
 
     step(&format!(
         "killing and restarting {}",
         cluster.shape.node_name(KILLED_NODE)
     ));
-    crash::run(cluster, desk, figures).await?;
+    crash::run(cluster, run_state, figures).await?;
 
     step("healing the partition");
-    cut::heal(cluster, desk, figures).await?;
-    // The load is what is waited for, and it has no end of its own.
+    cut::heal(cluster, run_state, figures).await?;
+    // The load runs until it is stopped, so there is no event to wait for.
     sleep(LOAD_AFTER_HEAL).await;
     Ok(())
 }
 
-/// What the whole run adds up to; and the promises that only the whole run can break.
-fn summarise(desk: &SharedRunState, figures: &mut SmokeResults) -> Result<()> {
-    let broken = desk.broken();
+/// Adds the totals of the run, and checks the guarantees that apply to the run as a whole.
+fn summarise(run_state: &SharedRunState, figures: &mut SmokeResults) -> Result<()> {
+    let broken = run_state.broken();
     ensure!(
         broken.is_empty(),
         "found {} consistency violations; the first is: {}",
         broken.len(),
         broken[0]
     );
-    let cells = desk.board.take();
+    let cells = run_state.board.take();
     for (level, name) in LEVELS.iter().enumerate() {
         let p50s = cells.iter().map(|levels| levels[level].quantile(0.5));
         let p50s: Vec<Json> = p50s
@@ -174,9 +175,12 @@ fn summarise(desk: &SharedRunState, figures: &mut SmokeResults) -> Result<()> {
     figures.insert("merges".to_owned(), merges.into());
     figures.insert(
         "acknowledged_writes".to_owned(),
-        desk.ledger.acknowledged().into(),
+        run_state.ledger.acknowledged().into(),
     );
-    figures.insert("history_lines".to_owned(), desk.history.finish()?.into());
+    figures.insert(
+        "history_lines".to_owned(),
+        run_state.history.finish()?.into(),
+    );
     Ok(())
 }
 
@@ -193,11 +197,10 @@ fn milliseconds(time: Duration) -> Json {
     json!((time.as_secs_f64() * 100_000.0).round() / 100.0)
 }
 
-/// Asks again and again until the answer is `None`, and says how long that took. The answer says
-/// what is still missing.
+/// Polls `missing` until it returns `None`, and returns the elapsed time. `Some` describes the condition that is not yet met.
 ///
 /// # Errors
-/// With the last answer, when it takes longer than `within`.
+/// If this takes longer than `within`. The error includes the last description.
 async fn until<F>(what: &str, within: Duration, mut missing: impl FnMut() -> F) -> Result<Duration>
 where
     F: Future<Output = Option<String>>,
@@ -224,7 +227,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiting_ends_with_the_answer_or_with_what_is_missing() {
+    async fn until_returns_on_success_or_reports_the_unmet_condition() {
         let mut left = 3;
         let took = until("three", Duration::from_secs(5), || {
             left -= 1;

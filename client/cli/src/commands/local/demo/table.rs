@@ -9,17 +9,17 @@ use hansa_client::admin::StatusReply;
 use super::board::{Cell, Cells, LEVELS};
 use super::shape::REGIONS;
 
-/// How a region's replication stands, as its worst node sees it.
+/// A region's replication lag, according to the node that is furthest behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Lag {
     /// Nodes that did not answer.
     pub(crate) silent: usize,
-    /// Shards in which entries it was told of are missing.
+    /// The number of shards that lack entries which a peer has announced.
     pub(crate) shards_behind: u64,
 }
 
 impl Lag {
-    /// From the answers of a region's nodes.
+    /// Combines the status replies of a region's nodes.
     pub(crate) fn of(answers: &[Option<StatusReply>]) -> Lag {
         let behind =
             |status: &StatusReply| status.peers.iter().map(|peer| peer.shards_behind).max();
@@ -35,21 +35,21 @@ impl Lag {
     }
 }
 
-/// What two columns mean, and in which unit.
+/// Explains the `stale` and `lag` columns.
 pub(crate) const LEGEND: &str =
     "stale: worst staleness bound in ms   lag: shards that are missing updates\n";
 
-/// Everything one drawing shows.
+/// The data for one redraw of the table.
 pub(crate) struct View<'a> {
     /// Time since the demo was ready.
     pub(crate) up: Duration,
     /// The length of the period.
     pub(crate) period: Duration,
-    /// What was measured in it.
+    /// The statistics of the period.
     pub(crate) cells: &'a Cells,
-    /// Per region.
+    /// The lag of each region.
     pub(crate) lags: [Lag; REGIONS.len()],
-    /// What is cut, as words.
+    /// Descriptions of the active cuts.
     pub(crate) cut: Vec<String>,
     /// The names of the nodes that do not answer.
     pub(crate) silent: Vec<String>,
@@ -74,7 +74,7 @@ impl View<'_> {
         );
         for (region, name) in REGIONS.iter().enumerate() {
             for (level, cell) in LEVELS.iter().zip(&self.cells[region]) {
-                // It is the region's: it stands in the region's first row.
+                // The lag applies to the whole region, so it appears only in the region's first row.
                 let lag = match *level == LEVELS[0] {
                     true => lag_word(self.lags[region]),
                     false => String::new(),
@@ -99,7 +99,7 @@ impl View<'_> {
         )
     }
 
-    /// The same in one line, with a line end.
+    /// The same data as a single line, with a line break.
     pub(crate) fn line(&self) -> String {
         let mut out = format!("up={}s cut={}", self.up.as_secs(), comma(&self.cut));
         if !self.silent.is_empty() {
@@ -148,7 +148,7 @@ impl View<'_> {
     }
 }
 
-/// Shards behind, or that a node does not answer.
+/// Formats the number of lagging shards, or a note that a node is not responding.
 fn lag_word(lag: Lag) -> String {
     match lag.silent {
         0 => lag.shards_behind.to_string(),
@@ -163,7 +163,7 @@ fn comma(words: &[String]) -> String {
     }
 }
 
-/// Minutes and seconds.
+/// Formats a time as minutes and seconds.
 fn clock(time: Duration) -> String {
     let seconds = time.as_secs();
     format!("{:02}:{:02}", seconds / 60, seconds % 60)
@@ -175,10 +175,10 @@ fn milliseconds(time: Option<Duration>) -> String {
     })
 }
 
-/// Where the table goes.
+/// The output on which the table is drawn.
 pub(crate) struct Screen {
     terminal: bool,
-    /// Lines of the last drawing, to draw over.
+    /// The height of the previous table, which the next table overwrites.
     drawn: usize,
 }
 
@@ -194,7 +194,7 @@ impl Screen {
             return view.line();
         }
         let table = view.table();
-        // Up to the first line of the last drawing, and clear to the end of the screen.
+        // Move the cursor to the first line of the previous table, and clear to the end of the screen.
         let over = match self.drawn {
             0 => String::new(),
             lines => format!("\x1b[{lines}A\x1b[J"),
@@ -203,7 +203,7 @@ impl Screen {
         over + &table
     }
 
-    /// A line of news, in order with the table: the next drawing goes below it.
+    /// Formats a message. The next table is drawn below the message instead of overwriting it.
     pub(crate) fn news(&mut self, text: &str) -> String {
         self.drawn = 0;
         format!("{text}\n")

@@ -12,22 +12,22 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::board::{Board, LEVELS};
 use super::shape::REGIONS;
 
-/// Operations per second in one region, by level, at most: each is made after the one before.
+/// The maximum operations per second in one region, by level. The operations of a level run sequentially.
 const RATES: [u32; LEVELS.len()] = [40, 15, 4];
 
-/// Rows that all regions and levels write: few, so that they meet and merge.
+/// The number of rows that all regions and levels write. It is small, so that concurrent writes occur and are merged.
 const SHARED_ROWS: u32 = 8;
 
-/// Longest time one operation may take; in a cut region it shows how fast the refusal comes.
+/// The timeout of one operation. In an isolated region, it is long enough to show how quickly requests are rejected.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// The running workload. Dropping it ends it.
+/// The running workload. Dropping it stops the workload.
 pub(crate) struct Workload {
     _workers: JoinSet<()>,
 }
 
 impl Workload {
-    /// Starts it; `clients` has one client per region.
+    /// Starts the workload. `clients` has one client per region.
     pub(crate) fn start(clients: &[Client], board: &Arc<Board>) -> Workload {
         let mut workers = JoinSet::new();
         for (region, client) in clients.iter().enumerate() {
@@ -45,17 +45,17 @@ impl Workload {
     }
 }
 
-/// One level in one region.
+/// Generates the operations of one level in one region.
 struct Worker {
     region: usize,
     /// Position in [`LEVELS`].
     level: usize,
     client: Client,
-    /// For level session: all its operations are one session.
+    /// The session that all operations at level `session` use.
     session: Session,
 }
 
-/// What one turn does.
+/// The kind of one operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Turn {
     Read,
@@ -66,7 +66,7 @@ enum Turn {
 }
 
 impl Turn {
-    /// Two reads for three writes, in this order.
+    /// Selects the operation with this number, from a cycle of two reads and three writes.
     fn of(number: u64) -> Turn {
         const ROUND: [Turn; 5] = [
             Turn::Write,
@@ -75,7 +75,7 @@ impl Turn {
             Turn::Fill,
             Turn::Total,
         ];
-        // Below 5: fits.
+        // The remainder is below 5, so the cast is safe.
         ROUND[(number % ROUND.len() as u64) as usize]
     }
 }
@@ -83,7 +83,7 @@ impl Turn {
 impl Worker {
     async fn run(self, board: Arc<Board>) {
         let mut ticks = interval(Duration::from_secs(1) / RATES[self.level]);
-        // After a slow operation the next one waits its time: no burst.
+        // Do not catch up with a burst after a slow operation.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for number in 0.. {
             ticks.tick().await;
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_reads_and_writes() {
+    fn the_operation_cycle_has_reads_and_writes() {
         let round: Vec<Turn> = (5..10).map(Turn::of).collect();
         assert_eq!(round[0], Turn::Write);
         for turn in [Turn::Read, Turn::Count, Turn::Fill, Turn::Total] {

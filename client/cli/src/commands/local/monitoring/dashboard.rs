@@ -3,12 +3,12 @@
 use hansa_node::metrics::{Described, METRICS};
 use serde_json::{Value as Json, json};
 
-/// A dashboard is so wide.
+/// The width of a dashboard, in Grafana's grid units.
 const WIDTH: usize = 24;
 const PANEL_WIDTH: usize = 8;
 const PANEL_HEIGHT: usize = 8;
 
-/// Rows of panels, by how the names of their metrics begin; what fits none comes last.
+/// The rows of panels, each with the name prefixes of its metrics. Metrics that match no prefix come last.
 const ROWS: [(&str, &[&str]); 6] = [
     (
         "Requests",
@@ -131,7 +131,7 @@ fn row_of(metric: &Described) -> usize {
     ROWS.iter().position(fits).unwrap_or(ROWS.len() - 1)
 }
 
-/// The queries of a metric, each with what its lines are called.
+/// The queries for a metric, each with its legend.
 fn queries(metric: &Described) -> Vec<(String, String)> {
     const CHOSEN: &str = r#"region=~"$region""#;
     let name = metric.name;
@@ -190,7 +190,7 @@ fn panel(metric: &Described, id: usize, x: usize, y: usize) -> Json {
     })
 }
 
-/// All panels, under the heads of their rows.
+/// All panels, grouped under their row headings.
 fn panels() -> Vec<Json> {
     let (mut all, mut y) = (Vec::new(), 0);
     for (number, (title, _)) in ROWS.iter().enumerate() {
@@ -212,7 +212,7 @@ fn panels() -> Vec<Json> {
     all
 }
 
-/// The dashboard as Grafana imports or provisions it.
+/// Generates the dashboard JSON, which Grafana can import or provision.
 pub(crate) fn dashboard() -> String {
     let source = json!({"name": "source", "label": "Prometheus", "type": "datasource", "query": "prometheus"});
     let region = json!({
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_metric_has_its_panel_and_none_lies_on_another() {
+    fn every_metric_has_a_panel_and_panels_do_not_overlap() {
         let all = panels();
         assert_eq!(all.len(), METRICS.len() + ROWS.len());
         let place = |panel: &Json| panel["gridPos"].to_string();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_have_quantiles_and_counters_rates() {
+    fn panels_show_quantiles_for_histograms_and_rates_for_counters() {
         let find = |name: &str| METRICS.iter().find(|row| row.name == name).unwrap();
         let [(half, called), (most, _)] = &queries(find("hansa_operation_seconds"))[..] else {
             panic!("two quantiles");

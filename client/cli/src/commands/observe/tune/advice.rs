@@ -2,10 +2,10 @@
 
 use hansa_client::admin::KeyspaceInfo;
 
-/// From this part of all writes on, what concurrent ones overwrite is worth a round trip.
+/// If concurrent writes overwrite at least this fraction of all writes, avoiding the conflicts is worth a round trip.
 const LOST_MAX: f64 = 0.01;
 
-/// What was done with a keyspace since the nodes started.
+/// The usage of a keyspace since the nodes started.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(super) struct KeyspaceUsage {
     pub(super) reads: f64,
@@ -21,7 +21,7 @@ pub(super) struct Advice {
     pub(super) why: String,
 }
 
-/// Advice for a keyspace that is used like that.
+/// Recommends a level for a keyspace with this usage.
 pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
     let advice = |level, why: &str| Advice {
         level,
@@ -33,7 +33,7 @@ pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
     if keyspace.r#type == "bundle" {
         return advice("strong", "bundles can be written only at the strong level");
     }
-    // Of a map's fields the registers can lose.
+    // Only registers can lose updates, and a map can have register fields.
     if !matches!(keyspace.r#type.as_str(), "register" | "map") {
         return advice(
             "eventual",
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_follows_from_what_was_lost() {
+    fn advice_depends_on_the_fraction_of_lost_updates() {
         assert_eq!(level("register", "strong_wins", 1000.0, 9.0), "session");
         assert_eq!(level("register", "strong_wins", 1000.0, 10.0), "strong");
         assert_eq!(level("register", "strong_wins", 0.0, 0.0), "session");

@@ -10,15 +10,15 @@ use super::args::TuneCommand;
 use super::{ClusterMeasurements, LevelLatencies, shown_price, unknown};
 use crate::connect::options::{ConnectionOptions, ENDPOINTS_DEFAULT};
 use crate::connect::{answered, ask_all, ask_until};
-use crate::terminal::exit::{Code, Failure, LEVELS, told};
+use crate::terminal::exit::{Code, Failure, LEVELS, code_after_printing};
 use crate::terminal::hint::{invocation, quoted};
 use crate::terminal::output::Output;
 use crate::terminal::text::micros;
 
-/// How long nodes may take to apply it; they hear of it within about a second.
+/// How long the nodes may take to apply the change. They normally receive it within about a second.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Says what would change, and changes it with `--yes`.
+/// Previews the change, and applies it with `--yes`.
 pub(super) async fn run(
     reach: &ConnectionOptions,
     output: Output,
@@ -67,7 +67,7 @@ pub(super) async fn run(
         change.in_force = Some(in_force(reach, change.version).await);
     }
     let printed = change.print(output);
-    told(
+    code_after_printing(
         if *yes {
             printed.map_err(Failure::afterwards)
         } else {
@@ -77,10 +77,10 @@ pub(super) async fn run(
     )
 }
 
-/// The word for the level that the topology file names.
+/// The argument that selects the level from the topology file.
 const TOPOLOGY: &str = "topology";
 
-/// Asks one node after the other until one reaches those that decide: they may be in another region.
+/// Tries each node in turn until one reaches the configuration voters, which may be in another region.
 async fn choose(
     reach: &ConnectionOptions,
     keyspace: &str,
@@ -107,7 +107,7 @@ async fn choose(
     Err(failed)
 }
 
-/// The nodes that apply a version, and those that do not yet or do not answer.
+/// The nodes that have applied a version, and the nodes that have not applied it or do not respond.
 type RolloutStatus = (Vec<String>, Vec<String>);
 
 /// Waits until all nodes apply this version.
@@ -118,7 +118,7 @@ async fn in_force(reach: &ConnectionOptions, version: u64) -> RolloutStatus {
             Ok((node, admin.topology().await?.default_levels_version))
         };
         let said = ask_all(reach, ask).await.into_iter();
-        // Who does not answer may go on as before.
+        // A node that does not respond may still use the old level.
         let said = said.map(|(url, answer)| answer.unwrap_or((url, 0)));
         let (new, old): (Vec<_>, Vec<_>) = said.partition(|(_, it)| *it >= version);
         let names = |nodes: Vec<(String, u64)>| nodes.into_iter().map(|(node, _)| node).collect();
@@ -133,14 +133,14 @@ async fn in_force(reach: &ConnectionOptions, version: u64) -> RolloutStatus {
 }
 
 struct Change<'a> {
-    /// The option that names the same cluster again.
+    /// The option that selects the same cluster in a suggested command.
     at: String,
     found: &'a KeyspaceInfo,
-    /// The one that requests get then.
+    /// The default level after the change.
     level: &'a str,
-    /// As it was named.
+    /// The level as the user specified it.
     named: &'a str,
-    /// Of all default levels: now, or once it is changed.
+    /// The version of the default levels: the current version, or the new version after a change.
     version: u64,
     prices: Vec<LevelLatencies>,
     /// `None` when nothing was changed.
@@ -174,7 +174,7 @@ impl Change<'_> {
         output.value(format!("\n{}\n", self.words()).as_bytes())
     }
 
-    /// What was done, or what is to be done.
+    /// Describes the applied or proposed change.
     fn words(&self) -> String {
         let (keyspace, was, level) = (&self.found.name, &self.found.default_level, self.level);
         let requests = format!("The default level of keyspace {keyspace}");

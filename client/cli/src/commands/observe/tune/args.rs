@@ -11,14 +11,14 @@ use crate::terminal::output::OutputOptions;
 /// The levels that a keyspace's requests can have by default.
 const LEVELS: [&str; 3] = ["eventual", "session", "strong"];
 
-/// A cluster that differs from the one there is.
+/// A hypothetical change to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WhatIf {
     /// This region is lost.
     Lose(String),
-    /// Requests that name no level have this one.
+    /// This level becomes the default level.
     Level(String),
-    /// There is one more region, with round trips to the others in the order in which they are shown.
+    /// A region is added. The times are its round trips to the existing regions, in display order.
     Add(String, Vec<Duration>),
 }
 

@@ -14,20 +14,20 @@ use crate::terminal::exit::Failure;
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
-/// Ballots of others got in the way of a strong request, or it was proposed by others.
+/// The notes that indicate contention: a strong request met a competing ballot, or was combined into another request's proposal.
 const CONTENDED: [&str; 2] = ["nacked", "combined"];
 
-/// The way from one region to another, as its nodes see it.
+/// The link from one region to another, as the first region's nodes measure it.
 struct RegionLink {
     to: String,
     round_trip: Option<Duration>,
-    /// Everything that the other region had so long ago is here.
+    /// This region has all the data that the other region had this long ago.
     staleness: Option<Duration>,
-    /// Bytes, since the nodes started.
+    /// The bytes sent since the nodes started.
     sent: f64,
 }
 
-/// Takes up how stale a node is towards each other region; the largest counts.
+/// Merges a node's staleness relative to each other region into `late`, keeping the maximum.
 pub(super) fn add_staleness(late: &mut BTreeMap<String, Duration>, status: &StatusReply) {
     for peer in status.peers.iter().filter(|it| it.region != status.region) {
         if let Some(ms) = peer.staleness_ms {
@@ -51,7 +51,7 @@ fn ways(seen: &ClusterMeasurements, from: &str, samples: &Samples) -> Vec<Region
     others.map(way).collect()
 }
 
-/// Strong requests, and how many of them met others on the same key.
+/// The number of strong requests, and how many of them contended with another request for the same key.
 fn contention(samples: &Samples) -> (f64, f64) {
     let met = CONTENDED.map(|note| samples.count("hansa_notes_total", &[("note", note)]));
     let strong = samples.count("hansa_operations_total", &[("level", "strong")]);
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borders_and_contention_are_counted_by_region() {
+    fn cross_region_traffic_and_contention_are_counted_by_region() {
         let text = "hansa_peer_bytes_total{peer_region=\"eu\",direction=\"sent\"} 700\n\
                     hansa_peer_bytes_total{peer_region=\"eu\",direction=\"received\"} 9\n\
                     hansa_notes_total{note=\"nacked\"} 2\n\

@@ -15,7 +15,7 @@ fn without_tokens(user: &User) -> User {
     }
 }
 
-/// Everything that rules say, a line each.
+/// The contents of the rules, as one line per item.
 fn lines(rules: &Rules) -> BTreeSet<String> {
     let mut lines: BTreeSet<String> = rules
         .denied
@@ -36,7 +36,7 @@ fn lines(rules: &Rules) -> BTreeSet<String> {
     lines
 }
 
-/// What goes, then what comes.
+/// Lists the removed items, then the added items.
 pub(super) fn changes(old: &Rules, new: &Rules) -> Vec<String> {
     let first = "These are the cluster's first access rules. Once they are applied, every user except \
          root needs a grant for every operation, including reading /metrics.";
@@ -50,7 +50,7 @@ pub(super) fn changes(old: &Rules, new: &Rules) -> Vec<String> {
         .collect()
 }
 
-/// An `access.toml` that says the same.
+/// Formats the rules as an equivalent `access.toml`.
 pub(super) fn as_file(rules: &Rules) -> Result<String, Failure> {
     let mut text = match rules.version {
         0 => "# No access rules are defined: every client that can connect has full access.\n"

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::args::TestArgs;
 use crate::connect::nodes::ClusterInfo;
-use crate::terminal::exit::{Code, Failure, told};
+use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 
 pub(super) fn run(
@@ -67,7 +67,7 @@ pub(super) fn run(
     } else {
         ("no", Code::No)
     };
-    told(
+    code_after_printing(
         output.either(
             &json!({"allowed": allowed, "why": why}),
             &format!("{word}: {why}\n"),

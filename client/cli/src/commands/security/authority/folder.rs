@@ -14,38 +14,38 @@ use rcgen::{Issuer, KeyPair};
 use super::made::{Names, authority, end_no_later_than};
 use crate::terminal::exit::Failure;
 
-/// What a certificate's file ends with.
+/// The file name extension of a certificate.
 const CERTIFICATE: &str = ".crt";
 
-/// What a certificate begins with in a file (RFC 7468).
+/// The first line of a PEM certificate (RFC 7468).
 const BEGINS: &str = "-----BEGIN CERTIFICATE-----";
 
-/// The authority of a folder, with its key.
+/// The CA of a certificate directory, with its private key.
 pub(crate) struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
-    /// The first certificate in `ca.crt`, whose key signs.
+    /// The first certificate in `ca.crt`. Its key signs new certificates.
     certificate: Described,
 }
 
-/// A certificate that is there.
+/// A certificate in the directory.
 #[derive(Debug)]
 pub(crate) struct StoredCertificate {
-    /// Its file's name, without the ending.
+    /// The file name without its extension.
     pub(crate) file: String,
     pub(crate) names: Names,
-    /// Unix time, seconds.
+    /// The expiry time, in seconds since the Unix epoch.
     pub(crate) ends_at: i64,
-    /// The same as a date.
+    /// The expiry time as a date.
     pub(crate) ends: String,
-    /// For how many days it was made.
+    /// The length of the validity period in days.
     pub(crate) days: u32,
     /// The SHA-256 of its public key.
     pub(crate) fingerprint: String,
 }
 
 impl Authority {
-    /// That of the folder, made with it if there is none.
+    /// Opens the directory's CA. Creates the directory and the CA if they are missing.
     pub(crate) fn open(dir: &Path, cluster: &str) -> Result<Authority, Failure> {
         if dir.join(CA).exists() {
             let authority = Authority::read(dir)?;
@@ -68,7 +68,7 @@ impl Authority {
         Authority::read(dir)
     }
 
-    /// That of the folder.
+    /// Reads the directory's existing CA.
     pub(crate) fn read(dir: &Path) -> Result<Authority, Failure> {
         let (certificate, place) = (dir.join(CA), key_place(dir)?);
         let key = KeyPair::from_pem(&text(&place)?).map_err(|error| wrong(&place, error))?;
@@ -85,14 +85,14 @@ impl Authority {
         self.dir.join(format!("{name}{CERTIFICATE}")).exists()
     }
 
-    /// The cluster that it is for.
+    /// The ID of the CA's cluster.
     pub(crate) fn cluster(&self) -> Result<String, Failure> {
         let path = self.dir.join(CA);
         let described = describe(&path).map_err(|error| Failure::local(error.to_string()))?;
         Ok(described.name)
     }
 
-    /// Makes all certificates of the folder anew, and says whose.
+    /// Reissues all certificates in the directory, and returns their names.
     pub(crate) fn renew(&self) -> Result<Vec<String>, Failure> {
         let renew = |one: StoredCertificate| {
             self.make(&one.file, &one.names, one.days)
@@ -101,11 +101,11 @@ impl Authority {
         held(&self.dir)?.into_iter().map(renew).collect()
     }
 
-    /// Takes the next of three steps to a new authority; says whose certificates it made, and what to do. Who has the folder of one
-    /// step believes who has that of the next. A step that was cut short is taken again.
+    /// Performs the next of the three steps that replace the CA. Returns the names of the reissued certificates, and instructions.
+    /// Nodes whose directories are one step apart trust each other. An interrupted step is repeated.
     pub(crate) fn replace(&self) -> Result<(Vec<String>, &'static str), Failure> {
         let (believed, key) = (self.dir.join(CA), key_place(&self.dir)?);
-        // Key and certificate of the next authority. The first one in `ca.crt` is the one that signs.
+        // `next` holds the key and certificate of the new CA. The first certificate in `ca.crt` belongs to the CA that signs.
         let (all, next) = (text(&believed)?, key.with_extension("next.key"));
         if !next.exists() {
             if let Some((second, _)) = all.match_indices(BEGINS).nth(1) {
@@ -181,7 +181,7 @@ impl Authority {
     }
 }
 
-/// Key and certificate of a new authority.
+/// Generates the key and certificate of a new CA.
 fn fresh(cluster: &str) -> Result<(String, String), Failure> {
     let made = KeyPair::generate().and_then(|key| {
         Ok((
@@ -198,7 +198,7 @@ fn text(path: &Path) -> Result<String, Failure> {
     fs::read_to_string(path).map_err(|error| wrong(path, error))
 }
 
-/// The certificates of nodes and users in a folder, by name.
+/// The certificates of nodes and users in a directory, by name.
 pub(crate) fn held(dir: &Path) -> Result<Vec<StoredCertificate>, Failure> {
     let files = fs::read_dir(dir).map_err(|error| wrong(dir, error))?;
     let mut held = Vec::new();
@@ -235,7 +235,8 @@ pub(crate) fn held(dir: &Path) -> Result<Vec<StoredCertificate>, Failure> {
     Ok(held)
 }
 
-/// Beside the folder, however that is written, so that who copies it does not copy the key. The folder has to be there.
+/// The path of the CA's key. It is next to the directory's canonical path, so that copying the directory does not copy the key. The
+/// directory must exist.
 fn key_place(dir: &Path) -> Result<PathBuf, Failure> {
     let dir = fs::canonicalize(dir).map_err(|error| wrong(dir, error))?;
     let Some(name) = dir.file_name() else {
@@ -254,7 +255,7 @@ fn wrong(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::local(format!("{}: {why}", path.display()))
 }
 
-/// Beside the old file first: a node that looks finds one of the two, whole.
+/// Replaces a file atomically, so that a node reads either the complete old file or the complete new file.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(".part");

@@ -8,16 +8,16 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 
-/// For how long an authority is good, days.
+/// The lifetime of a CA, in days.
 pub(crate) const AUTHORITY_DAYS: u32 = 3650;
-/// For how long a node's certificate is.
+/// The lifetime of a node's certificate, in days.
 pub(crate) const NODE_DAYS: u32 = 730;
-/// For how long a user's is, unless told otherwise.
+/// The default lifetime of a user's certificate, in days.
 pub(crate) const USER_DAYS: u32 = 365;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The names in a certificate: first that of the node or user, then the hosts at which a node is.
+/// The names in a certificate: first the name of the node or user, then a node's host names.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Names {
     pub(crate) all: Vec<String>,
@@ -32,7 +32,7 @@ impl Names {
         }
     }
 
-    /// A node's, which ordinary clients know by its addresses, and on its own machine by `localhost`.
+    /// Adds the host names by which ordinary clients reach a node: the hosts of its addresses, and `localhost`.
     pub(crate) fn at<'a>(mut self, addresses: impl IntoIterator<Item = &'a String>) -> Names {
         let hosts = addresses.into_iter().filter_map(|it| it.rsplit_once(':'));
         let hosts = hosts.map(|(host, _)| host.trim_start_matches('[').trim_end_matches(']'));
@@ -44,7 +44,7 @@ impl Names {
         self
     }
 
-    /// A certificate for these names.
+    /// The parameters of a certificate for these names.
     pub(crate) fn params(&self, days: u32) -> Result<CertificateParams, Error> {
         let mut params = CertificateParams::new(self.all.clone())?;
         params
@@ -63,7 +63,7 @@ impl Names {
     }
 }
 
-/// An authority for a cluster, which stands in its name.
+/// The parameters of a cluster's CA. The CA's name includes the cluster ID.
 pub(crate) fn authority(cluster: &str) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(Vec::new())?;
     params
@@ -90,7 +90,7 @@ pub(super) fn end_no_later_than(params: &mut CertificateParams, limit: i64) -> b
     true
 }
 
-/// From a day ago, since clocks differ.
+/// Sets the validity period. It starts one day in the past, to tolerate clock skew.
 fn good_for(params: &mut CertificateParams, days: u32) {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)

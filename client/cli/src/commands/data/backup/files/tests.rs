@@ -15,7 +15,7 @@ fn page(bytes: &'static [u8], rows: u32, staleness_ms: Option<u64>) -> ShardPage
     }
 }
 
-/// A shard's file of two pages, and what it holds.
+/// Writes a shard file with two pages, and returns its description.
 fn written(dir: &Path) -> Note {
     let mut writer = Writer::create(dir, "carts-0003.rows".to_owned(), BACKUP).unwrap();
     writer.add(&page(b"the first page", 2, Some(7))).unwrap();
@@ -32,7 +32,7 @@ fn read(dir: &Path) -> Result<Note, String> {
 }
 
 #[test]
-fn a_shard_comes_back_page_by_page() {
+fn shard_file_round_trips_page_by_page() {
     let dir = tempfile::tempdir().unwrap();
     let note = written(dir.path());
     assert_eq!((note.rows, note.staleness_ms), (3, Some(7)));
@@ -46,7 +46,7 @@ fn a_shard_comes_back_page_by_page() {
 }
 
 #[test]
-fn every_damaged_byte_and_every_cut_of_a_shard_is_found() {
+fn reader_detects_every_corrupt_byte_and_every_truncation() {
     let dir = tempfile::tempdir().unwrap();
     written(dir.path());
     let path = dir.path().join("carts-0003.rows");
@@ -74,7 +74,7 @@ fn every_damaged_byte_and_every_cut_of_a_shard_is_found() {
 }
 
 #[test]
-fn a_shard_of_another_backup_is_told_apart() {
+fn reader_rejects_a_shard_of_another_backup() {
     let dir = tempfile::tempdir().unwrap();
     written(dir.path());
     let other = Reader::open(dir.path(), "carts-0003.rows", BACKUP + 1);
@@ -82,7 +82,7 @@ fn a_shard_of_another_backup_is_told_apart() {
 }
 
 #[test]
-fn plan_and_manifest_are_whole_or_refused() {
+fn damaged_plan_or_manifest_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut carts = Keyspace::default();
     (carts.name, carts.value_type, carts.shards) = ("carts".to_owned(), "set".to_owned(), 2);

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_separator_is_one_sign() {
+    fn separator_must_be_one_character() {
         assert_eq!(separator("tab"), Ok('\t'));
         assert_eq!(separator(";"), Ok(';'));
         for wrong in ["", ";;", "a", "\"", "\u{a7}"] {

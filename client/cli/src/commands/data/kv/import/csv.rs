@@ -26,7 +26,7 @@ use super::text::{Text, without_zero_fraction};
 use super::warnings::{WarningKind, Warnings};
 use crate::commands::data::kv::line::{Change, Write};
 
-/// The rows that are left.
+/// An iterator that converts the rows of a table to writes.
 pub(super) struct CsvReader {
     rows: Rows,
     header: Header,

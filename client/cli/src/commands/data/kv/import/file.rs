@@ -16,25 +16,25 @@ use super::warnings::Warnings;
 use crate::commands::data::kv::line::Write;
 use crate::terminal::exit::Failure;
 
-/// What is said of a text that is not UTF-8.
+/// The error message for input that is not UTF-8.
 pub(super) const TEXT_ADVICE: &str = "the text is not valid UTF-8: save the file as UTF-8, or specify its encoding, such as \
      --encoding windows-1252";
 
-/// What is said of an object or a cell that is too long.
+/// The error message for an object or a cell that is too long.
 pub(super) const TOO_LONG: &str =
     "the record is longer than 8 MiB, but a value can be at most 1 MiB";
 
-/// The number of a change, and the change or what is wrong there.
+/// A record's number, and its write or parse error.
 pub(crate) type Item = (u64, Result<Write, String>);
 
-/// Where changes come from.
+/// The source of the writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
-    /// For messages.
+    /// The name to use in messages.
     pub(crate) name: String,
-    /// What the numbers count: lines, or entries of an array.
+    /// The unit of the record numbers: lines, or entries of an array.
     pub(crate) unit: &'static str,
-    /// Bytes of the whole file; 0 when that is not known.
+    /// The file size in bytes, or 0 if it is unknown.
     pub(crate) size: u64,
     pub(super) warnings: Warnings,
     taken: Arc<AtomicU64>,
@@ -46,20 +46,20 @@ impl Origin {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// What is wrong with the change of this number.
+    /// Builds the error for the record with this number.
     pub(crate) fn wrong(&self, number: u64, what: &str) -> Failure {
         Failure::local(format!("{}, {} {number}: {what}", self.name, self.unit))
     }
 }
 
-/// The changes that are left.
+/// An iterator over the writes of an input file.
 pub(crate) struct ChangeReader {
     pub(crate) origin: Origin,
     items: Box<dyn Iterator<Item = Item> + Send>,
 }
 
 impl ChangeReader {
-    /// Of the file at `path`, or of standard input when that is `-`. Without `records`, it holds writes in the export format.
+    /// Opens the file at `path`, or standard input for `-`. Without `records`, the input must contain writes in the export format.
     pub(crate) fn open(
         path: &Path,
         encoding: Option<&'static Encoding>,

@@ -12,7 +12,7 @@ use super::file::{Item, TEXT_ADVICE, TOO_LONG};
 use super::text::Text;
 use crate::commands::data::kv::line::{Write, read};
 
-/// Of one object: the largest value fits however it is escaped, with its key.
+/// The size limit of one object. It fits the largest value and its key, however they are escaped.
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,22 +22,22 @@ enum JsonLayout {
     Ended,
 }
 
-/// The text of an object, and the line where it begins if its number does not say that.
+/// The text of an object, and its first line number if the record number does not already give it.
 type Object = (Vec<u8>, Option<u64>);
 
-/// The objects that are left.
+/// An iterator that converts JSON objects to writes.
 pub(super) struct JsonReader {
     text: Text,
     form: JsonLayout,
-    /// The line of what is read next, from 1.
+    /// The current line number, counted from 1.
     line: u64,
-    /// Entries of the array so far.
+    /// The number of array entries read so far.
     entries: u64,
     /// Set if the objects are plain records.
     records: Option<RecordArgs>,
 }
 
-/// How deep in an object a text is.
+/// Tracks the nesting depth in JSON text.
 #[derive(Default)]
 struct Depth {
     open: u32,
@@ -59,7 +59,7 @@ impl Depth {
 }
 
 impl JsonReader {
-    /// Reads as far as tells whether it is an array.
+    /// Reads just enough of the input to detect whether it is an array.
     pub(super) fn new(text: Text, records: Option<RecordArgs>) -> io::Result<JsonReader> {
         let mut objects = JsonReader {
             text,
@@ -75,7 +75,7 @@ impl JsonReader {
         Ok(objects)
     }
 
-    /// What the numbers of its items count.
+    /// The unit of the record numbers.
     pub(super) fn unit(&self) -> &'static str {
         match self.form {
             JsonLayout::Array => "entry",
@@ -83,8 +83,8 @@ impl JsonReader {
         }
     }
 
-    /// The next byte that is no blank. Byte-order marks are: a file that was put together from several has them in the middle, and no
-    /// byte of theirs begins an object.
+    /// Skips whitespace and byte-order marks, and returns the next byte. Concatenated files can have byte-order marks in the
+    /// middle, and no byte of a mark can start an object.
     fn peek(&mut self) -> io::Result<Option<u8>> {
         loop {
             let ready = self.text.fill_buf()?;
@@ -124,7 +124,7 @@ impl JsonReader {
         }
     }
 
-    /// A line, and those that belong to the same object.
+    /// Reads the next object, which may span several lines.
     fn lines(&mut self) -> Result<Option<Object>, String> {
         let (mut object, mut depth) = (Vec::new(), Depth::default());
         let mut lines = 0;
@@ -139,12 +139,12 @@ impl JsonReader {
             if object.len() == BYTES_MAX && !(is_whole && object.ends_with(b"\n")) {
                 return Err(TOO_LONG.to_owned());
             }
-            // Looks ahead only where it has to: who writes into a pipe may be silent behind a line.
+            // Look ahead only when necessary, because a pipe may block after a complete line.
             if is_whole {
                 break;
             }
             let next = self.text.fill_buf().map_err(|error| error.to_string())?;
-            // An object that is not closed where the next one begins was cut off there.
+            // If the next object starts before this object is closed, this object is truncated.
             if matches!(next, [] | [b'{', ..]) {
                 break;
             }
@@ -256,20 +256,20 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_windows_writes_them_and_as_they_are_put_together() {
+    fn reader_accepts_windows_files_and_concatenated_files() {
         let text = format!("\u{feff}{CHANGE}\r\n\r\n\u{feff}\r\n\u{feff}{CHANGE}");
         assert_eq!(numbers_and_errors(text), [(1, None), (4, None)]);
         assert_eq!(numbers_and_errors(""), []);
     }
 
     #[test]
-    fn an_object_may_take_several_lines() {
+    fn an_object_may_span_several_lines() {
         let text = format!("{}\n{CHANGE}\n\n{}", pretty(), pretty());
         assert_eq!(numbers_and_errors(text), [(1, None), (6, None), (8, None)]);
     }
 
     #[test]
-    fn an_array_is_read_entry_by_entry_however_it_is_written() {
+    fn array_entries_are_read_with_any_formatting() {
         let pretty = pretty();
         for text in [
             format!("[{CHANGE},{CHANGE}]"),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_where_it_stands() {
+    fn errors_include_their_position() {
         let many = format!("[{CHANGE},{CHANGE}");
         let wrong = pretty().replace("\"op\"", "\"opp\"");
         for (text, number, part) in [

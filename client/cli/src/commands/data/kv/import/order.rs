@@ -9,13 +9,13 @@ use hansa_client::{Bytes, Field, Key};
 
 use crate::commands::data::kv::line::{Change, Write};
 
-/// What a write changes.
+/// Identifies the row that a write changes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct RowId {
     keyspace: String,
     key: Key,
     field: Option<Field>,
-    /// In a set each element is a row of its own.
+    /// Each element of a set is a separate row.
     element: Option<Bytes>,
 }
 
@@ -33,7 +33,7 @@ impl RowId {
     }
 }
 
-/// Increments that take nothing away come to the same in every order, also in a quota: they do not wait for each other.
+/// Increments that are not negative commute, even in a quota, so they do not wait for each other.
 fn only_adds(write: &Write) -> bool {
     matches!(write.change, Change::Increment(by) if by >= 0)
 }
@@ -41,22 +41,22 @@ fn only_adds(write: &Write) -> bool {
 /// A write and its line's number.
 pub(super) type NumberedWrite = (u64, Write);
 
-/// The lines about one row, from the first that has not ended.
+/// The unfinished writes to one row.
 #[derive(Debug, Default)]
 struct RowQueue {
-    under_way: usize,
-    /// Whether what is under way only adds.
+    in_flight: usize,
+    /// Whether all writes in flight only add.
     adds: bool,
     waiting: VecDeque<NumberedWrite>,
 }
 
 impl RowQueue {
     fn admits(&self, write: &Write) -> bool {
-        self.under_way == 0 || (self.adds && only_adds(write))
+        self.in_flight == 0 || (self.adds && only_adds(write))
     }
 }
 
-/// The rows that are written now, and the lines that wait for them.
+/// The rows with writes in flight, and the lines that wait for those writes.
 #[derive(Debug, Default)]
 pub(super) struct WriteScheduler {
     rows: HashMap<RowId, RowQueue>,
@@ -64,7 +64,7 @@ pub(super) struct WriteScheduler {
 }
 
 impl WriteScheduler {
-    /// Takes the next line of the file, behind all earlier ones about its row. Returns the row, for [`WriteScheduler::next`].
+    /// Queues a write after all earlier writes to its row. Returns the row, for [`WriteScheduler::next`].
     pub(super) fn take(&mut self, line: NumberedWrite) -> RowId {
         let row = RowId::of(&line.1);
         let turns = self.rows.entry(row.clone()).or_default();
@@ -73,7 +73,7 @@ impl WriteScheduler {
         row
     }
 
-    /// The next line about a row, if it may begin now: it counts as under way.
+    /// Returns the next write to a row if it may start now, and counts it as in flight.
     pub(super) fn next(&mut self, row: &RowId) -> Option<NumberedWrite> {
         let turns = self.rows.get_mut(row)?;
         let (_, write) = turns.waiting.front()?;
@@ -81,27 +81,27 @@ impl WriteScheduler {
             return None;
         }
         turns.adds = only_adds(write);
-        turns.under_way += 1;
+        turns.in_flight += 1;
         self.waiting -= 1;
         turns.waiting.pop_front()
     }
 
-    /// A write of this row has ended.
+    /// Records that a write to this row has finished.
     pub(super) fn ended(&mut self, row: &RowId) {
         if let Some(turns) = self.rows.get_mut(row) {
-            turns.under_way -= 1;
-            if turns.under_way == 0 && turns.waiting.is_empty() {
+            turns.in_flight -= 1;
+            if turns.in_flight == 0 && turns.waiting.is_empty() {
                 self.rows.remove(row);
             }
         }
     }
 
-    /// How many lines wait for their row.
+    /// The number of lines that wait for an earlier write to their row.
     pub(super) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// The numbers of the lines that wait; they are not written any more.
+    /// Discards the waiting writes, and returns their line numbers.
     pub(super) fn give_up(&mut self) -> Vec<u64> {
         self.waiting = 0;
         let rows = self.rows.values_mut();
@@ -124,7 +124,7 @@ mod tests {
         }
     }
 
-    /// Gives the lines in, numbered from 1. Returns the numbers of those that begin at once, and the rows.
+    /// Queues the writes, numbered from 1. Returns the numbers of the writes that start immediately, and the rows.
     fn begun(order: &mut WriteScheduler, writes: Vec<Write>) -> (Vec<u64>, Vec<RowId>) {
         let lines = (1..).zip(writes);
         let rows: Vec<RowId> = lines.map(|line| order.take(line)).collect();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_about_one_row_wait_for_each_other_and_for_nobody_else() {
+    fn writes_wait_only_for_earlier_writes_to_the_same_row() {
         let mut order = WriteScheduler::default();
         let put = |key| write(key, Change::Put("v".into()));
         let all = vec![put("a"), write("a", Change::Delete), put("b"), put("a")];
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_adds_goes_side_by_side_on_one_row() {
+    fn only_additions_run_concurrently_on_one_row() {
         let mut order = WriteScheduler::default();
         let amounts = [1, 2, -3, 4, 5];
         let all = amounts.map(|by| write("c", Change::Increment(by)));
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(first, [1, 2]);
         let row = &rows[0];
         order.ended(row);
-        assert_eq!(next(&mut order, row), None, "one is still under way");
+        assert_eq!(next(&mut order, row), None, "a write is still in flight");
         order.ended(row);
         assert_eq!(next(&mut order, row), Some(3));
         assert_eq!(next(&mut order, row), None);

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-/// Bytes that are decoded at once.
+/// The number of bytes that are decoded at once.
 const PIECE: usize = 16 << 10;
 
-/// Enough to tell UTF-16 from UTF-8.
+/// The number of leading bytes needed to distinguish UTF-16 from UTF-8.
 const HEAD: usize = 4;
 
-/// A text as UTF-8, read piece by piece.
+/// A stream of UTF-8 text.
 pub(super) type Text = Box<dyn BufRead + Send>;
 
-/// What `source` holds as UTF-8. A byte-order mark says how it was saved, then `named`, else it is UTF-8, or UTF-16 if every other byte
-/// of its beginning is zero. Counts in `taken` how many bytes of the source were read.
+/// Decodes `source` to UTF-8, and counts the source bytes read in `taken`. A byte-order mark determines the encoding, or else
+/// `named` does. Without either, the input is UTF-16 if every other byte at its start is zero, and UTF-8 otherwise.
 pub(super) fn text_of(
     source: Box<dyn Read + Send>,
     named: Option<&'static Encoding>,
@@ -30,7 +30,7 @@ pub(super) fn text_of(
         None => (named.or_else(|| unmarked(&head)).unwrap_or(UTF_8), 0),
     };
     let source = BufReader::new(Cursor::new(head.split_off(mark)).chain(source));
-    // What is no UTF-8 is found, and told, where it is understood.
+    // The parsers detect and report invalid UTF-8.
     if encoding == UTF_8 {
         return Ok(Box::new(source));
     }
@@ -45,7 +45,7 @@ pub(super) fn text_of(
     }))
 }
 
-/// UTF-16 without a mark: what begins a line of JSON or a table has no zero byte in UTF-8.
+/// Detects UTF-16 without a byte-order mark. In UTF-8, the start of JSON or of a table has no zero bytes.
 fn unmarked(head: &[u8]) -> Option<&'static Encoding> {
     match head {
         [a, 0, b, 0] if *a > 0 && *b > 0 => Some(UTF_16LE),
@@ -78,7 +78,7 @@ impl Read for Counted {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Decoding,
-    /// What follows can not be decoded.
+    /// The rest of the input cannot be decoded.
     Malformed,
     Ended,
 }
@@ -87,7 +87,7 @@ struct Decoded<R> {
     source: BufReader<R>,
     name: &'static str,
     decoder: Decoder,
-    /// Decoded text; `next..end` was not taken yet.
+    /// The decoded text. `next..end` has not been consumed yet.
     ready: Vec<u8>,
     next: usize,
     end: usize,
@@ -95,7 +95,7 @@ struct Decoded<R> {
 }
 
 impl<R: Read> Decoded<R> {
-    /// Decodes until there is something to take, or nothing more.
+    /// Decodes until some text is available or the input ends.
     fn decode(&mut self) -> io::Result<()> {
         while self.next == self.end && self.state == State::Decoding {
             let piece = self.source.fill_buf()?;
@@ -158,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
-        // Longer than a piece, and with a character of two units.
+    fn all_unicode_encodings_decode_to_the_same_text() {
+        // The text is longer than `PIECE` and contains a surrogate pair.
         let text = "{\"town\": \"K\u{f6}ln \u{1f600}\"}\r\n".repeat(PIECE / 8);
         let marked = format!("\u{feff}{text}");
         for saved in [
@@ -179,9 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn a_code_page_is_read_when_it_is_named_and_nothing_is_replaced() {
+    fn named_code_page_is_decoded_and_malformed_input_is_rejected() {
         assert_eq!(read(b"K\xf6ln", Some(WINDOWS_1252)).unwrap(), "K\u{f6}ln");
-        // Half of a pair.
+        // An unpaired surrogate.
         let broken = read(b"\xff\xfea\0\x00\xd8b\0", None).unwrap_err();
         assert!(
             broken.to_string().contains("not valid UTF-16LE text"),

@@ -52,7 +52,7 @@ fn a_cut_covers_both_directions_of_all_links_of_the_region_and_no_other() {
 }
 
 #[test]
-fn healing_one_region_leaves_what_another_was_cut_for() {
+fn healing_one_region_keeps_the_cuts_of_another() {
     let mut cuts = Cuts::default();
     cuts.change(1, None, CutDirection::Both, true);
     cuts.change(2, None, CutDirection::Both, true);
@@ -64,10 +64,10 @@ fn healing_one_region_leaves_what_another_was_cut_for() {
 }
 
 #[test]
-fn one_way_and_one_peer_can_be_cut_alone() {
+fn a_cut_can_be_limited_to_one_direction_or_one_peer() {
     let mut cuts = Cuts::default();
     cuts.change(0, Some(1), CutDirection::Inbound, true);
-    // Forward is from us-east to eu-central here: only the way back is cut.
+    // Here, forward is from us-east to eu-central, so only the backward direction is cut.
     assert_eq!(cuts.of(0, 1), [Cut::Open, Cut::Blackhole]);
     assert_eq!(cuts.of(1, 0), [Cut::Blackhole, Cut::Open]);
     assert_eq!(cuts.of(0, 2), [Cut::Open; 2]);
@@ -78,7 +78,7 @@ fn one_way_and_one_peer_can_be_cut_alone() {
 async fn running_links_count_each_direction_that_changes() {
     let shape = Shape::new(1, &[]);
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    // Ports from the system: this test needs no fixed ones.
+    // Let the system choose the ports, because this test does not need fixed ones.
     let (_, _, mut plan) = planned(1);
     for link in &mut plan {
         link.listen = any;

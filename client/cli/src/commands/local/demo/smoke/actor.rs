@@ -28,24 +28,23 @@ pub(crate) const COUNTERS: &str = "counters";
 /// See [`REGISTERS`].
 pub(crate) const SETS: &str = "carts";
 
-/// What all actors of a run share.
+/// The state that all actors of a run share.
 #[derive(Debug)]
 pub(crate) struct SharedRunState {
     /// Where operations are recorded.
     pub(crate) history: History,
-    /// What was acknowledged.
+    /// The acknowledged writes.
     pub(crate) ledger: Ledger,
     /// Latencies.
     pub(crate) board: Board,
-    /// One client per region that stays there.
+    /// One client per region. These clients do not fail over to other regions.
     pub(crate) clients: Vec<Client>,
-    /// Promises that were broken, in words.
+    /// Descriptions of the violated guarantees.
     broken: Mutex<Vec<String>>,
     numbers: AtomicU64,
 }
 
 impl SharedRunState {
-    /// The desk of a run.
     pub(crate) fn new(history: History, clients: Vec<Client>) -> SharedRunState {
         SharedRunState {
             history,
@@ -62,7 +61,7 @@ impl SharedRunState {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Notes a broken promise.
+    /// Records a violated guarantee.
     pub(crate) fn broke(&self, what: String) {
         self.broken
             .lock()
@@ -70,7 +69,7 @@ impl SharedRunState {
             .push(what);
     }
 
-    /// The broken promises so far.
+    /// The guarantees that have been violated so far.
     pub(crate) fn broken(&self) -> Vec<String> {
         self.broken
             .lock()
@@ -79,7 +78,7 @@ impl SharedRunState {
     }
 }
 
-/// What an actor's session has seen.
+/// The newest state that an actor's session has seen.
 #[derive(Default, Debug)]
 struct SessionObservations {
     registers: BTreeMap<String, String>,
@@ -87,7 +86,7 @@ struct SessionObservations {
 }
 
 impl SessionObservations {
-    /// Takes a version in; says so if it is older than what was seen.
+    /// Records an observed version. Returns a violation if the session has already seen a newer version.
     fn version(&mut self, key: &str, etag: &str) -> Option<String> {
         let newest = self.registers.entry(key.to_owned()).or_default();
         if etag < newest.as_str() {
@@ -99,7 +98,7 @@ impl SessionObservations {
         None
     }
 
-    /// Takes a total in; says so if it lacks what was seen.
+    /// Records an observed total. Returns a violation if it lacks an increment that the session has already seen.
     fn total(&mut self, key: &str, total: i64) -> Option<String> {
         let (weak, strong) = split(total);
         let seen = self.totals.entry(key.to_owned()).or_default();
@@ -116,18 +115,18 @@ impl SessionObservations {
         fault
     }
 
-    /// Takes an own, acknowledged increment in.
+    /// Records an acknowledged increment that this session made.
     fn incremented(&mut self, key: &str, by: i64) {
         let seen = self.totals.entry(key.to_owned()).or_default();
         match split(by) {
             (weak, 0) => seen.0 |= weak,
-            // The session has seen at least its own.
+            // The session has seen at least its own increment.
             (_, strong) => seen.1 = seen.1.max(strong),
         }
     }
 }
 
-/// What a reply says, for the history.
+/// The parts of a reply that the history records.
 struct RecordedReply {
     value: Option<Json>,
     etag: Option<String>,
@@ -137,21 +136,21 @@ struct RecordedReply {
 /// One logical client.
 #[derive(Debug)]
 pub(crate) struct Actor {
-    desk: Arc<SharedRunState>,
+    run_state: Arc<SharedRunState>,
     process: u64,
     region: usize,
     client: Client,
-    /// Carries operations at level session and strong.
+    /// Used for operations at the levels `session` and `strong`.
     session: Session,
     session_name: String,
     seen: SessionObservations,
     last_ns: u64,
     deadline: Duration,
-    /// Whether its operations count among the figures of latency.
+    /// Whether its operations count toward the latency statistics.
     counted: bool,
 }
 
-/// A call of the session, or of the client at level eventual.
+/// Makes a call on the session, or on the client for level `eventual`.
 macro_rules! call {
     ($actor:expr, $level:expr, $operation:ident ( $($argument:expr),* )) => {
         match $level {
@@ -162,12 +161,12 @@ macro_rules! call {
 }
 
 impl Actor {
-    /// A new client with a new session in a region. Its calls end after `deadline`.
-    pub(crate) fn new(desk: &Arc<SharedRunState>, region: usize, deadline: Duration) -> Actor {
-        let client = desk.clients[region].clone();
-        let process = desk.number();
+    /// Creates an actor with a new session in a region. Its calls time out after `deadline`.
+    pub(crate) fn new(run_state: &Arc<SharedRunState>, region: usize, deadline: Duration) -> Actor {
+        let client = run_state.clients[region].clone();
+        let process = run_state.number();
         Actor {
-            desk: desk.clone(),
+            run_state: run_state.clone(),
             process,
             region,
             session: client.session(),
@@ -180,7 +179,7 @@ impl Actor {
         }
     }
 
-    /// The same client, one of so many that its latencies would drown those of the others.
+    /// Excludes this actor from the latency statistics, which a large group of actors would otherwise dominate.
     pub(crate) fn uncounted(self) -> Actor {
         Actor {
             counted: false,
@@ -188,27 +187,27 @@ impl Actor {
         }
     }
 
-    /// Where it is.
+    /// The actor's current region.
     pub(crate) fn region(&self) -> usize {
         self.region
     }
 
-    /// Goes on in another region, with the session as exported here and resumed there.
+    /// Moves to another region, by exporting the session and resuming it there.
     pub(crate) async fn hop(&mut self, region: usize) -> Result<(), Error> {
         let exported = self.session.export().await;
-        self.client = self.desk.clients[region].clone();
+        self.client = self.run_state.clients[region].clone();
         self.session = self.client.resume(&exported)?;
         self.region = region;
         Ok(())
     }
 
-    /// Writes a value that nobody wrote before; returns it.
+    /// Writes a unique value, and returns it.
     pub(crate) async fn put(
         &mut self,
         level: Consistency,
         key: &str,
     ) -> Result<(String, Receipt), Error> {
-        let value = format!("{}-{}", REGIONS[self.region], self.desk.number());
+        let value = format!("{}-{}", REGIONS[self.region], self.run_state.number());
         let call = call!(self, level, put(REGISTERS, key, value.clone()));
         let argument = Some(value.clone().into());
         let outcome = self
@@ -228,10 +227,9 @@ impl Actor {
         Ok(outcome?.receipt)
     }
 
-    /// Swaps a register if it has this version, or is absent with `None`, for a value that nobody
-    /// wrote before; returns that.
+    /// Writes a unique value if the register has the `expected` version, or is absent for `None`. Returns the value.
     pub(crate) async fn cas(&mut self, key: &str, expected: Option<Etag>) -> Result<String, Error> {
-        let value = format!("{}-{}", REGIONS[self.region], self.desk.number());
+        let value = format!("{}-{}", REGIONS[self.region], self.run_state.number());
         let words = match &expected {
             None => json!("absent"),
             Some(etag) => json!({"etag": etag.to_string()}),
@@ -250,7 +248,7 @@ impl Actor {
     }
 
     fn wrote(&mut self, level: Consistency, key: &str, outcome: &Result<Written, Error>) {
-        let ledger = &self.desk.ledger;
+        let ledger = &self.run_state.ledger;
         match outcome {
             Ok(written) => {
                 let etag = written.etag.to_string();
@@ -279,15 +277,15 @@ impl Actor {
         Ok(got)
     }
 
-    /// Adds to a counter an amount that names this increment; the counter's key.
+    /// Increments a counter by an amount that identifies this increment. Returns the counter's key.
     pub(crate) async fn increment(
         &mut self,
         level: Consistency,
     ) -> Result<(String, Receipt), Error> {
-        let run = self.desk.history.run();
+        let run = self.run_state.history.run();
         let (key, by) = match level {
-            Consistency::Strong => (self.desk.ledger.counter(run), STRONG_UNIT),
-            _ => self.desk.ledger.next_weak(run),
+            Consistency::Strong => (self.run_state.ledger.counter(run), STRONG_UNIT),
+            _ => self.run_state.ledger.next_weak(run),
         };
         let call = call!(self, level, increment(COUNTERS, key.as_str(), by));
         let argument = Some(by.into());
@@ -304,13 +302,17 @@ impl Actor {
             .await;
         match &outcome {
             Ok(_) => {
-                self.desk.ledger.incremented(&key, by, WriteOutcome::Acked);
+                self.run_state
+                    .ledger
+                    .incremented(&key, by, WriteOutcome::Acked);
                 if level != Consistency::Eventual {
                     self.seen.incremented(&key, by);
                 }
             }
             Err(error) if error.applied() == Applied::Maybe => {
-                self.desk.ledger.incremented(&key, by, WriteOutcome::Maybe);
+                self.run_state
+                    .ledger
+                    .incremented(&key, by, WriteOutcome::Maybe);
             }
             Err(_) => {}
         }
@@ -330,18 +332,23 @@ impl Actor {
         Ok(total)
     }
 
-    /// Adds an element that nobody added before; returns it.
+    /// Adds a unique element, and returns it.
     pub(crate) async fn add(&mut self, level: Consistency, key: &str) -> Result<String, Error> {
-        let element = format!("e{}", self.desk.number());
+        let element = format!("e{}", self.run_state.number());
         let call = call!(self, level, add(SETS, key, element.clone()));
         let argument = Some(element.clone().into());
         let outcome = self
             .act(Op::Add, SETS, key, level, argument, call, counted)
             .await;
         match &outcome {
-            Ok(_) => self.desk.ledger.added(key, &element, WriteOutcome::Acked),
+            Ok(_) => self
+                .run_state
+                .ledger
+                .added(key, &element, WriteOutcome::Acked),
             Err(error) if error.applied() == Applied::Maybe => {
-                self.desk.ledger.added(key, &element, WriteOutcome::Maybe);
+                self.run_state
+                    .ledger
+                    .added(key, &element, WriteOutcome::Maybe);
             }
             Err(_) => {}
         }
@@ -355,7 +362,7 @@ impl Actor {
         key: &str,
         element: &str,
     ) -> Result<(), Error> {
-        self.desk.ledger.removing(key, element);
+        self.run_state.ledger.removing(key, element);
         let call = call!(self, level, remove(SETS, key, element.to_owned()));
         let argument = Some(element.into());
         let outcome = self
@@ -387,7 +394,7 @@ impl Actor {
 
     fn check(&mut self, look: impl FnOnce(&mut SessionObservations) -> Option<String>) {
         if let Some(fault) = look(&mut self.seen) {
-            self.desk.broke(format!(
+            self.run_state.broke(format!(
                 "session {} read older data than it had already seen: {fault}",
                 self.session_name
             ));
@@ -407,10 +414,10 @@ impl Actor {
     ) -> Result<R, Error> {
         let in_session = level != Consistency::Eventual;
         let token_in = self.token(in_session).await;
-        // A process invokes strictly after its last operation completed.
-        let invoke_ns = self.desk.history.now_ns().max(self.last_ns + 1);
+        // In the history, a process must invoke an operation strictly after its previous operation completed.
+        let invoke_ns = self.run_state.history.now_ns().max(self.last_ns + 1);
         let outcome = call.level(level).deadline(self.deadline).await;
-        let complete_ns = self.desk.history.now_ns().max(invoke_ns);
+        let complete_ns = self.run_state.history.now_ns().max(invoke_ns);
         self.last_ns = complete_ns;
         let mut line = Line {
             process: self.process,
@@ -446,9 +453,9 @@ impl Actor {
         };
         let level = LEVELS.iter().position(|it| *it == level);
         if let Some(level) = level.filter(|_| self.counted) {
-            self.desk.board.count(self.region, level, &counted);
+            self.run_state.board.count(self.region, level, &counted);
         }
-        self.desk.history.write(&line);
+        self.run_state.history.write(&line);
         outcome
     }
 
@@ -469,7 +476,7 @@ fn written(it: &Written) -> RecordedReply {
     }
 }
 
-/// Counters and sets have no versions that the history wants.
+/// The history does not record versions for counters and sets.
 fn counted(it: &Written) -> RecordedReply {
     RecordedReply {
         etag: None,
@@ -500,7 +507,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_that_goes_back_is_noticed() {
+    fn reading_an_older_version_is_a_violation() {
         let mut seen = SessionObservations::default();
         for (etag, back) in [("03", false), ("05", false), ("05", false), ("04", true)] {
             assert_eq!(seen.version("k", etag).is_some(), back, "{etag}");
@@ -510,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn a_total_without_what_was_seen_is_noticed() {
+    fn a_total_that_lacks_a_seen_increment_is_a_violation() {
         let mut seen = SessionObservations::default();
         seen.incremented("k", 4);
         assert!(seen.total("k", 1 + 4).is_none());

@@ -25,17 +25,17 @@ const WRITES: usize = 30;
 /// How long a write may take.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Lets the clients write and counts the syncs of the region's stores meanwhile, the load's included.
+/// Runs the clients, and counts the syncs of the region's stores meanwhile, including those of the background load.
 pub(super) async fn run(
     cluster: &Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     let before = syncs(cluster).await?;
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
-        let mut actor = Actor::new(desk, REGION, DEADLINE).uncounted();
-        let key = format!("{}/burst/{client}", desk.history.run());
+        let mut actor = Actor::new(run_state, REGION, DEADLINE).uncounted();
+        let key = format!("{}/burst/{client}", run_state.history.run());
         clients.spawn(async move {
             for _ in 0..WRITES {
                 actor.put(Eventual, &key).await?;
@@ -59,7 +59,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Syncs of the stores of the region's nodes so far.
+/// The total number of syncs that the region's nodes have made.
 async fn syncs(cluster: &Cluster) -> Result<u64> {
     let mut sum = 0;
     for node in cluster.shape.nodes_of(REGION) {

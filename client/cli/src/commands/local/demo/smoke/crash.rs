@@ -13,8 +13,7 @@ use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 use super::{KILLED_NODE, SmokeResults, millis, until};
 
-/// How long the node may take until it votes again. The majority needs its region while another one
-/// is cut off.
+/// How long the node may take to vote again. While another region is isolated, the majority needs this node's region.
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
 /// How long an operation may take.
@@ -23,10 +22,10 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// Writes that are acknowledged just before the node is killed.
 const WRITES: usize = 10;
 
-/// Kills the node, starts it again, and looks whether it has what it acknowledged.
+/// Kills the node, restarts it, and checks that it has the writes that it acknowledged.
 pub(super) async fn run(
     cluster: &mut Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     let name = cluster.shape.node_name(KILLED_NODE);
@@ -36,18 +35,18 @@ pub(super) async fn run(
         .status(KILLED_NODE)
         .await
         .with_context(|| format!("{name} is not responding"))?;
-    let mut actor = Actor::new(desk, region, DEADLINE);
+    let mut actor = Actor::new(run_state, region, DEADLINE);
     let mut kept = Vec::new();
     for number in 0..WRITES {
-        let key = format!("{}/crash/{number}", desk.history.run());
+        let key = format!("{}/crash/{number}", run_state.history.run());
         let (value, _) = actor.put(Eventual, &key).await?;
         kept.push((key, value));
     }
-    desk.history.nemesis(&format!("kill {name}"));
+    run_state.history.nemesis(&format!("kill {name}"));
     let killed = Instant::now();
     cluster.launcher.kill(KILLED_NODE).await?;
     cluster.launcher.restart(KILLED_NODE, &cluster.files)?;
-    desk.history.nemesis(&format!("start {name}"));
+    run_state.history.nemesis(&format!("start {name}"));
 
     let nodes = &cluster.nodes;
     until("the killed node to vote again", BACK_WITHIN, || async {
@@ -72,9 +71,9 @@ pub(super) async fn run(
         let found = got.bytes().is_some_and(|it| *it == *value);
         ensure!(found, "{name} lost a write that it had acknowledged");
     }
-    let key = format!("{}/crash/strong", desk.history.run());
+    let key = format!("{}/crash/strong", run_state.history.run());
     let served = until("strong writes to succeed again", BACK_WITHIN, || {
-        let (mut actor, key) = (Actor::new(desk, region, DEADLINE), key.clone());
+        let (mut actor, key) = (Actor::new(run_state, region, DEADLINE), key.clone());
         async move {
             actor
                 .put(Strong, &key)
@@ -90,8 +89,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Whether the node votes after a later start with the incarnation it had: a new one would mean that
-/// it had lost its data and came back without.
+/// Whether the node has restarted and votes with the same incarnation. A new incarnation would mean that it had lost its data.
 fn is_back(before: &StatusReply, now: &StatusReply) -> bool {
     now.standing == i32::from(Standing::Voting)
         && now.start > before.start
@@ -103,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_back_only_with_its_own_data() {
+    fn a_restarted_node_counts_as_back_only_if_it_kept_its_data() {
         let reply = |start, incarnation, standing: Standing| StatusReply {
             start,
             incarnation,

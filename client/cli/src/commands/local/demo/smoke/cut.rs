@@ -16,25 +16,26 @@ use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 use super::{CUT_REGION, HEAL_WITHIN, SmokeResults, millis, until};
 
-/// How long the cut-off region may take to notice that it is a minority.
+/// How long the isolated region may take to detect that it is in the minority.
 const NOTICE_WITHIN: Duration = Duration::from_secs(15);
 
-/// What `at once` means: a refusal that waits for nothing, on a loaded machine.
+/// The time limit for an immediate rejection, with a margin for a busy machine.
 const AT_ONCE: Duration = Duration::from_millis(500);
 
-/// How long an operation may take that must succeed.
+/// The timeout of an operation that must succeed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Operations of each kind.
 const ROUNDS: usize = 5;
 
-/// Cuts the region off and checks both sides.
+/// Isolates the region, and checks both sides of the partition.
 pub(super) async fn run(
     cluster: &Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
-    desk.history
+    run_state
+        .history
         .nemesis(&format!("cut {}", REGIONS[CUT_REGION]));
     cluster
         .links
@@ -57,9 +58,9 @@ pub(super) async fn run(
         },
     );
     figures.insert("cut_noticed_ms".to_owned(), millis(noticed.await?));
-    refused_in_the_minority(desk, figures).await?;
+    rejected_in_the_minority(run_state, figures).await?;
     for region in (0..REGIONS.len()).filter(|region| *region != CUT_REGION) {
-        served_by_the_majority(desk, region)
+        served_by_the_majority(run_state, region)
             .await
             .with_context(|| {
                 format!(
@@ -69,7 +70,7 @@ pub(super) async fn run(
             })?;
     }
     for (region, name) in REGIONS.iter().enumerate() {
-        eventual_served(desk, region).await.with_context(|| {
+        eventual_served(run_state, region).await.with_context(|| {
             format!(
                 "testing eventual and session operations in {name} while {} is cut off",
                 REGIONS[CUT_REGION]
@@ -79,13 +80,13 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Strong reads and writes are refused at once, with a clear error, and nothing is applied.
-async fn refused_in_the_minority(
-    desk: &Arc<SharedRunState>,
+/// Checks that strong reads and writes are rejected immediately with a clear error, and that nothing is applied.
+async fn rejected_in_the_minority(
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
-    let mut actor = Actor::new(desk, CUT_REGION, DEADLINE);
-    let key = shared(desk);
+    let mut actor = Actor::new(run_state, CUT_REGION, DEADLINE);
+    let key = shared(run_state);
     let mut slowest = Duration::ZERO;
     for _ in 0..ROUNDS {
         let started = Instant::now();
@@ -112,9 +113,9 @@ async fn refused_in_the_minority(
     Ok(())
 }
 
-async fn served_by_the_majority(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
-    let mut actor = Actor::new(desk, region, DEADLINE);
-    let key = shared(desk);
+async fn served_by_the_majority(run_state: &Arc<SharedRunState>, region: usize) -> Result<()> {
+    let mut actor = Actor::new(run_state, region, DEADLINE);
+    let key = shared(run_state);
     for _ in 0..ROUNDS {
         actor.put(Strong, &key).await?;
         let got = actor.get(Strong, &key).await?;
@@ -127,10 +128,10 @@ async fn served_by_the_majority(desk: &Arc<SharedRunState>, region: usize) -> Re
     Ok(())
 }
 
-/// Eventual and session operations go on in every region, on the keys that the others write, too.
-async fn eventual_served(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
-    let mut actor = Actor::new(desk, region, DEADLINE);
-    let key = shared(desk);
+/// Checks that eventual and session operations succeed in a region, even on keys that other regions also write.
+async fn eventual_served(run_state: &Arc<SharedRunState>, region: usize) -> Result<()> {
+    let mut actor = Actor::new(run_state, region, DEADLINE);
+    let key = shared(run_state);
     for _ in 0..ROUNDS {
         for level in [Eventual, Session] {
             let (_, receipt) = actor.put(level, &key).await?;
@@ -149,17 +150,18 @@ async fn eventual_served(desk: &Arc<SharedRunState>, region: usize) -> Result<()
     Ok(())
 }
 
-fn shared(desk: &SharedRunState) -> String {
-    format!("{}/shared/0", desk.history.run())
+fn shared(run_state: &SharedRunState) -> String {
+    format!("{}/shared/0", run_state.history.run())
 }
 
-/// Heals the cut; waits until all nodes are ready again and the region serves strong.
+/// Heals the cut, and waits until all nodes are ready and the region serves strong operations again.
 pub(super) async fn heal(
     cluster: &Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
-    desk.history
+    run_state
+        .history
         .nemesis(&format!("heal {}", REGIONS[CUT_REGION]));
     cluster
         .links
@@ -182,12 +184,12 @@ pub(super) async fn heal(
         },
     );
     figures.insert("healed_after_ms".to_owned(), millis(healed.await?));
-    let mut actor = Actor::new(desk, CUT_REGION, DEADLINE);
+    let mut actor = Actor::new(run_state, CUT_REGION, DEADLINE);
     let (value, _) = actor
-        .put(Strong, &format!("{}/healed", desk.history.run()))
+        .put(Strong, &format!("{}/healed", run_state.history.run()))
         .await?;
     let got = actor
-        .get(Strong, &format!("{}/healed", desk.history.run()))
+        .get(Strong, &format!("{}/healed", run_state.history.run()))
         .await?;
     ensure!(
         got.bytes().is_some_and(|it| *it == value),

@@ -16,17 +16,16 @@ use super::super::shape::REGIONS;
 use super::actor::{COUNTERS, REGISTERS, SETS, SharedRunState};
 use super::{SmokeResults, millis, until};
 
-/// How long the regions may take to hold the same after the load ended.
+/// How long the regions may take to converge after the load has stopped.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(20);
 
 /// One node's digests: keyspace and hexadecimal digits.
 type Digests = Vec<(String, String)>;
 
-/// Waits for equal digests, then reads everything in every region. What is missing is noted at the
-/// desk, for the verdict at the end.
+/// Waits for equal digests, then reads every key in every region. Missing writes are recorded as violations for the final verdict.
 pub(super) async fn run(
     cluster: &Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     let equal = until(
@@ -40,10 +39,10 @@ pub(super) async fn run(
         },
     );
     figures.insert("converged_after_ms".to_owned(), millis(equal.await?));
-    record_digests(cluster, desk).await?;
-    let [registers, counters, sets] = desk.ledger.keys();
+    record_digests(cluster, run_state).await?;
+    let [registers, counters, sets] = run_state.ledger.keys();
     for (region, name) in REGIONS.iter().enumerate() {
-        let reader = Reader { desk, region };
+        let reader = Reader { run_state, region };
         let read = async {
             for key in &registers {
                 reader.register(key).await?;
@@ -84,7 +83,7 @@ async fn digests(cluster: &Cluster) -> Option<Vec<Digests>> {
     Some(all)
 }
 
-/// The keyspaces in which not all nodes agree, in words.
+/// Describes the keyspaces whose digests differ between nodes.
 fn difference(all: &[Digests]) -> Option<String> {
     let (first, others) = all.split_first()?;
     let differs = |at: &usize| others.iter().any(|it| it.get(*at) != first.get(*at));
@@ -95,17 +94,17 @@ fn difference(all: &[Digests]) -> Option<String> {
     (!names.is_empty()).then(|| format!("the digests of {} differ", names.join(", ")))
 }
 
-async fn record_digests(cluster: &Cluster, desk: &SharedRunState) -> Result<()> {
+async fn record_digests(cluster: &Cluster, run_state: &SharedRunState) -> Result<()> {
     let all = digests(cluster)
         .await
         .context("cannot record the digests: a node is not responding")?;
     for (node, digests) in all.into_iter().enumerate() {
         for (keyspace, digest) in digests {
-            desk.history.write(&Line {
+            run_state.history.write(&Line {
                 node: Some(cluster.shape.node_name(node)),
                 key: Some(keyspace),
                 value: Some(digest.into()),
-                ..Line::event(Op::Digest, desk.history.now_ns())
+                ..Line::event(Op::Digest, run_state.history.now_ns())
             });
         }
     }
@@ -114,19 +113,19 @@ async fn record_digests(cluster: &Cluster, desk: &SharedRunState) -> Result<()> 
 
 /// Reads the final state in one region.
 struct Reader<'a> {
-    desk: &'a SharedRunState,
+    run_state: &'a SharedRunState,
     region: usize,
 }
 
 impl Reader<'_> {
     fn client(&self) -> &Client {
-        &self.desk.clients[self.region]
+        &self.run_state.clients[self.region]
     }
 
-    /// Notes a fault and goes on: the history of a bad run is whole, too.
+    /// Records a violation and continues, so that the history of a failed run is also complete.
     fn judge(&self, fault: Option<String>) {
         if let Some(fault) = fault {
-            self.desk
+            self.run_state
                 .broke(format!("in {}: {fault}", REGIONS[self.region]));
         }
     }
@@ -139,7 +138,7 @@ impl Reader<'_> {
             .map(|bytes| String::from_utf8_lossy(bytes).into());
         let version = (!etag.is_empty()).then(|| etag.clone());
         self.record(REGISTERS, key, value, version, &got.receipt);
-        self.judge(self.desk.ledger.register_fault(key, &etag));
+        self.judge(self.run_state.ledger.register_fault(key, &etag));
         Ok(())
     }
 
@@ -147,7 +146,7 @@ impl Reader<'_> {
         let got = self.client().get(COUNTERS, key).level(Eventual).await?;
         let total = got.total().unwrap_or(0);
         self.record(COUNTERS, key, Some(total.into()), None, &got.receipt);
-        self.judge(self.desk.ledger.counter_fault(key, total));
+        self.judge(self.run_state.ledger.counter_fault(key, total));
         Ok(())
     }
 
@@ -155,7 +154,7 @@ impl Reader<'_> {
         let (elements, receipt) = self.elements(key).await?;
         let value = elements.iter().cloned().map(Json::from).collect::<Vec<_>>();
         self.record(SETS, key, Some(value.into()), None, &receipt);
-        self.judge(self.desk.ledger.set_fault(key, &elements));
+        self.judge(self.run_state.ledger.set_fault(key, &elements));
         Ok(())
     }
 
@@ -184,13 +183,13 @@ impl Reader<'_> {
         etag: Option<String>,
         receipt: &Receipt,
     ) {
-        self.desk.history.write(&Line {
+        self.run_state.history.write(&Line {
             region: Some(REGIONS[self.region]),
             node: Some(receipt.served_by.clone()),
             key: Some(format!("{keyspace}/{key}")),
             value,
             etag,
-            ..Line::event(Op::Final, self.desk.history.now_ns())
+            ..Line::event(Op::Final, self.run_state.history.now_ns())
         });
     }
 }
@@ -200,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_digests_are_named() {
+    fn difference_names_the_keyspaces_with_different_digests() {
         let node = |a: &str, b: &str| {
             vec![
                 ("carts".to_owned(), a.to_owned()),

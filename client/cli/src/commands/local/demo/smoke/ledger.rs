@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-/// One strong increment.
+/// The amount of one strong increment.
 pub(crate) const STRONG_UNIT: i64 = 1 << 40;
 
-/// Weak increments that one counter takes.
+/// The number of weak (eventual or session) increments per counter.
 const WEAK_PER_COUNTER: u32 = 20;
 
-/// How sure it is that a write took effect.
+/// Whether a write is known to have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteOutcome {
     /// Acknowledged.
     Acked,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Maybe,
 }
 
@@ -34,7 +34,7 @@ struct Counter {
 struct Set {
     acked: BTreeSet<String>,
     maybe: BTreeSet<String>,
-    /// Elements that somebody tried to remove: they may be there or not.
+    /// The elements that an actor has tried to remove. They may or may not be present.
     removing: BTreeSet<String>,
 }
 
@@ -45,11 +45,11 @@ struct Facts {
     registers: BTreeMap<String, String>,
     counters: BTreeMap<String, Counter>,
     sets: BTreeMap<String, Set>,
-    /// Weak increments given out.
+    /// The number of weak increments assigned so far.
     weak: u32,
 }
 
-/// The ledger of one run; shared by all who write.
+/// The ledger of one run, which all actors share.
 #[derive(Default, Debug)]
 pub(crate) struct Ledger(Mutex<Facts>);
 
@@ -58,7 +58,7 @@ impl Ledger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A counter and an amount that no other weak increment has.
+    /// Assigns a counter and an amount. No other weak increment has the same pair.
     pub(crate) fn next_weak(&self, run: &str) -> (String, i64) {
         let mut facts = self.facts();
         let number = facts.weak;
@@ -73,24 +73,24 @@ impl Ledger {
         format!("{run}/c{}", number / WEAK_PER_COUNTER)
     }
 
-    /// A write of a register; `etag` in hexadecimal digits, if there is one.
-    pub(crate) fn wrote(&self, key: &str, etag: Option<&str>, fate: WriteOutcome) {
+    /// Records a write to a register. `etag` is hexadecimal.
+    pub(crate) fn wrote(&self, key: &str, etag: Option<&str>, outcome: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
+        facts.acknowledged += u64::from(outcome == WriteOutcome::Acked);
         let newest = facts.registers.entry(key.to_owned()).or_default();
-        if let (WriteOutcome::Acked, Some(etag)) = (fate, etag)
+        if let (WriteOutcome::Acked, Some(etag)) = (outcome, etag)
             && etag > newest.as_str()
         {
             etag.clone_into(newest);
         }
     }
 
-    /// An increment of a counter.
-    pub(crate) fn incremented(&self, key: &str, by: i64, fate: WriteOutcome) {
+    /// Records an increment of a counter.
+    pub(crate) fn incremented(&self, key: &str, by: i64, outcome: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
+        facts.acknowledged += u64::from(outcome == WriteOutcome::Acked);
         let counter = facts.counters.entry(key.to_owned()).or_default();
-        match (by >= STRONG_UNIT, fate) {
+        match (by >= STRONG_UNIT, outcome) {
             (false, WriteOutcome::Acked) => counter.acked |= by,
             (false, WriteOutcome::Maybe) => counter.maybe |= by,
             (true, WriteOutcome::Acked) => counter.acked_strong += by,
@@ -98,18 +98,18 @@ impl Ledger {
         }
     }
 
-    /// An element added to a set.
-    pub(crate) fn added(&self, key: &str, element: &str, fate: WriteOutcome) {
+    /// Records the addition of an element to a set.
+    pub(crate) fn added(&self, key: &str, element: &str, outcome: WriteOutcome) {
         let mut facts = self.facts();
-        facts.acknowledged += u64::from(fate == WriteOutcome::Acked);
+        facts.acknowledged += u64::from(outcome == WriteOutcome::Acked);
         let set = facts.sets.entry(key.to_owned()).or_default();
-        match fate {
+        match outcome {
             WriteOutcome::Acked => set.acked.insert(element.to_owned()),
             WriteOutcome::Maybe => set.maybe.insert(element.to_owned()),
         };
     }
 
-    /// An attempt to remove an element, before its outcome is known.
+    /// Records an attempt to remove an element, before its outcome is known.
     pub(crate) fn removing(&self, key: &str, element: &str) {
         let mut facts = self.facts();
         let set = facts.sets.entry(key.to_owned()).or_default();
@@ -131,7 +131,7 @@ impl Ledger {
         ]
     }
 
-    /// What is wrong with a register's final version in one region.
+    /// Checks a register's final version in one region, and describes any violation.
     pub(crate) fn register_fault(&self, key: &str, etag: &str) -> Option<String> {
         let facts = self.facts();
         let newest = facts.registers.get(key)?;
@@ -144,7 +144,7 @@ impl Ledger {
         })
     }
 
-    /// What is wrong with a counter's final total in one region.
+    /// Checks a counter's final total in one region, and describes any violation.
     pub(crate) fn counter_fault(&self, key: &str, total: i64) -> Option<String> {
         let facts = self.facts();
         let counter = facts.counters.get(key)?;
@@ -176,7 +176,7 @@ impl Ledger {
         })
     }
 
-    /// What is wrong with a set's final elements in one region.
+    /// Checks a set's final elements in one region, and describes any violation.
     pub(crate) fn set_fault(&self, key: &str, elements: &BTreeSet<String>) -> Option<String> {
         let facts = self.facts();
         let set = facts.sets.get(key)?;
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weak_increments_are_distinct_and_change_counters_in_time() {
+    fn weak_increments_are_distinct_and_switch_counters_before_bits_run_out() {
         let ledger = Ledger::default();
         let all: BTreeSet<_> = (0..45).map(|_| ledger.next_weak("r")).collect();
         assert_eq!(all.len(), 45);
@@ -215,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_register_write_is_noticed() {
+    fn a_lost_register_write_is_detected() {
         let ledger = Ledger::default();
-        for (etag, fate) in [
+        for (etag, outcome) in [
             ("05", WriteOutcome::Acked),
             ("03", WriteOutcome::Acked),
             ("09", WriteOutcome::Maybe),
         ] {
-            ledger.wrote("k", Some(etag), fate);
+            ledger.wrote("k", Some(etag), outcome);
         }
         assert_eq!(ledger.register_fault("k", "05"), None);
         assert_eq!(ledger.register_fault("k", "09"), None);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_doubled_and_alien_increments_are_noticed() {
+    fn lost_duplicated_and_unknown_increments_are_detected() {
         let ledger = Ledger::default();
         ledger.incremented("k", 1, WriteOutcome::Acked);
         ledger.incremented("k", 4, WriteOutcome::Maybe);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_and_alien_elements_are_noticed() {
+    fn lost_and_unknown_elements_are_detected() {
         let ledger = Ledger::default();
         ledger.added("k", "kept", WriteOutcome::Acked);
         ledger.added("k", "removed", WriteOutcome::Acked);

@@ -13,23 +13,23 @@ use super::until;
 /// How long one operation may take here.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long an eventual write may take until another region shows it.
+/// How long an eventual write may take to become visible in another region.
 const SPREAD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Runs the checks of all regions, one region after the other.
-pub(super) async fn run(desk: &Arc<SharedRunState>) -> Result<()> {
+pub(super) async fn run(run_state: &Arc<SharedRunState>) -> Result<()> {
     for (region, name) in REGIONS.iter().enumerate() {
         for level in [Eventual, Session, Strong] {
-            registers(desk, region, level)
+            registers(run_state, region, level)
                 .await
                 .with_context(|| format!("testing a register at level {level} in {name}"))?;
-            counters_and_sets(desk, region, level)
+            counters_and_sets(run_state, region, level)
                 .await
                 .with_context(|| {
                     format!("testing a counter and a set at level {level} in {name}")
                 })?;
         }
-        conditions(desk, region)
+        conditions(run_state, region)
             .await
             .with_context(|| format!("testing compare-and-set in {name}"))?;
     }
@@ -37,9 +37,17 @@ pub(super) async fn run(desk: &Arc<SharedRunState>) -> Result<()> {
 }
 
 /// Writes in one region and reads in all.
-async fn registers(desk: &Arc<SharedRunState>, region: usize, level: Consistency) -> Result<()> {
-    let key = format!("{}/levels/{}-{level}", desk.history.run(), REGIONS[region]);
-    let mut writer = Actor::new(desk, region, DEADLINE);
+async fn registers(
+    run_state: &Arc<SharedRunState>,
+    region: usize,
+    level: Consistency,
+) -> Result<()> {
+    let key = format!(
+        "{}/levels/{}-{level}",
+        run_state.history.run(),
+        REGIONS[region]
+    );
+    let mut writer = Actor::new(run_state, region, DEADLINE);
     let (value, receipt) = writer.put(level, &key).await?;
     ensure!(
         receipt.level == level,
@@ -57,10 +65,10 @@ async fn registers(desk: &Arc<SharedRunState>, region: usize, level: Consistency
     for (reader_region, there) in REGIONS.iter().enumerate() {
         match level {
             Eventual => {
-                let mut reader = Actor::new(desk, reader_region, DEADLINE);
+                let mut reader = Actor::new(run_state, reader_region, DEADLINE);
                 spread(&mut reader, &key, &value).await?;
             }
-            // The same session, carried there.
+            // Move the writer's session to the reader's region.
             Session => {
                 writer.hop(reader_region).await?;
                 let got = writer.get(Session, &key).await?;
@@ -68,7 +76,7 @@ async fn registers(desk: &Arc<SharedRunState>, region: usize, level: Consistency
                 ensure!(found, "the session did not see its own write in {there}");
             }
             _ => {
-                let mut reader = Actor::new(desk, reader_region, DEADLINE);
+                let mut reader = Actor::new(run_state, reader_region, DEADLINE);
                 let got = reader.get(Strong, &key).await?;
                 let found = got.bytes().is_some_and(|it| *it == value);
                 ensure!(
@@ -98,17 +106,17 @@ async fn spread(reader: &mut Actor, key: &str, value: &str) -> Result<()> {
         if started.elapsed() > SPREAD_WITHIN {
             bail!("an eventual write is still not visible in {place} after 10 s");
         }
-        // Nothing tells when it arrives: that is what eventual means.
+        // An eventual write arrives without notification, so poll for it.
         tokio::time::sleep(super::LOOK_EVERY).await;
     }
 }
 
 async fn counters_and_sets(
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     region: usize,
     level: Consistency,
 ) -> Result<()> {
-    let mut actor = Actor::new(desk, region, DEADLINE);
+    let mut actor = Actor::new(run_state, region, DEADLINE);
     let (counter, receipt) = actor.increment(level).await?;
     ensure!(
         receipt.level == level,
@@ -117,7 +125,11 @@ async fn counters_and_sets(
     );
     let total = actor.read(level, &counter).await?;
     ensure!(total > 0, "the counter reads {total} after an increment");
-    let cart = format!("{}/levels/{}-{level}", desk.history.run(), REGIONS[region]);
+    let cart = format!(
+        "{}/levels/{}-{level}",
+        run_state.history.run(),
+        REGIONS[region]
+    );
     let element = actor.add(level, &cart).await?;
     ensure!(
         actor.contains(level, &cart, &element).await?,
@@ -132,10 +144,10 @@ async fn counters_and_sets(
     Ok(())
 }
 
-/// Compare-and-set on absence and on a version, and a condition that does not hold; delete.
-async fn conditions(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
-    let key = format!("{}/levels/{}-cas", desk.history.run(), REGIONS[region]);
-    let mut actor = Actor::new(desk, region, DEADLINE);
+/// Checks compare-and-set on an absent row, on a version and with a failing condition, and then checks deletion.
+async fn conditions(run_state: &Arc<SharedRunState>, region: usize) -> Result<()> {
+    let key = format!("{}/levels/{}-cas", run_state.history.run(), REGIONS[region]);
+    let mut actor = Actor::new(run_state, region, DEADLINE);
     let value = actor.cas(&key, None).await?;
     let got = actor.get(Strong, &key).await?;
     ensure!(
@@ -164,7 +176,7 @@ async fn conditions(desk: &Arc<SharedRunState>, region: usize) -> Result<()> {
         "a deleted register still has a value"
     );
     let missing = || {
-        let mut reader = Actor::new(desk, region, DEADLINE);
+        let mut reader = Actor::new(run_state, region, DEADLINE);
         let key = key.clone();
         async move {
             let got = reader.get(Eventual, &key).await;

@@ -14,10 +14,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 
-/// Registers and sets that everybody shares.
+/// The number of registers and sets that all clients share.
 const SHARED_KEYS: u32 = 6;
 
-/// Sessions that hop.
+/// The number of sessions that move between regions.
 const HOPPERS: usize = 2;
 
 /// Time between two operations of one client, by level.
@@ -27,10 +27,10 @@ const PAUSES: [(Consistency, Duration); 3] = [
     (Strong, Duration::from_millis(120)),
 ];
 
-/// Between two operations of a hopping session.
+/// The pause between two operations of a session that moves between regions.
 const HOP_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long one operation may take. Short, so that the end of the load is near in a cut region too.
+/// The timeout of one operation. It is short, so that the load stops quickly even in an isolated region.
 const DEADLINE: Duration = Duration::from_millis(1500);
 
 /// The running load.
@@ -40,17 +40,16 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Starts it.
-    pub(super) fn start(desk: &Arc<SharedRunState>) -> Load {
+    pub(super) fn start(run_state: &Arc<SharedRunState>) -> Load {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for region in 0..REGIONS.len() {
             for (level, pause) in PAUSES {
-                let actor = Actor::new(desk, region, DEADLINE);
+                let actor = Actor::new(run_state, region, DEADLINE);
                 let levels = vec![level];
                 clients.spawn(run(
                     actor,
-                    desk.clone(),
+                    run_state.clone(),
                     levels,
                     pause,
                     false,
@@ -59,11 +58,11 @@ impl Load {
             }
         }
         for _ in 0..HOPPERS {
-            let actor = Actor::new(desk, 0, DEADLINE);
+            let actor = Actor::new(run_state, 0, DEADLINE);
             let levels = vec![Session, Session, Strong];
             clients.spawn(run(
                 actor,
-                desk.clone(),
+                run_state.clone(),
                 levels,
                 HOP_PAUSE,
                 true,
@@ -73,17 +72,17 @@ impl Load {
         Load { stop, clients }
     }
 
-    /// Ends it, each client after its operation: what is under way is completed and recorded.
+    /// Stops the load. Each client first completes and records its current operation.
     pub(super) async fn stop(mut self) {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
     }
 }
 
-/// One client, until it is told to stop.
+/// Runs one client until the load is stopped.
 async fn run(
     mut actor: Actor,
-    desk: Arc<SharedRunState>,
+    run_state: Arc<SharedRunState>,
     levels: Vec<Consistency>,
     pause: Duration,
     hops: bool,
@@ -98,12 +97,12 @@ async fn run(
             _ = ticks.tick() => {}
         }
         let level = levels[rand::rng().random_range(0..levels.len())];
-        // The actor has recorded how it went: that is all that is wanted.
-        let _ = operate(&mut actor, &desk, level).await;
+        // The actor has already recorded the outcome.
+        let _ = operate(&mut actor, &run_state, level).await;
         if hops {
             let region = rand::rng().random_range(0..REGIONS.len());
             if let Err(error) = actor.hop(region).await {
-                desk.broke(format!("a session could not be resumed: {error}"));
+                run_state.broke(format!("a session could not be resumed: {error}"));
                 return;
             }
         }
@@ -112,14 +111,14 @@ async fn run(
 
 async fn operate(
     actor: &mut Actor,
-    desk: &SharedRunState,
+    run_state: &SharedRunState,
     level: Consistency,
 ) -> Result<(), Error> {
     let (key, kind) = {
         let mut rng = rand::rng();
         let number = rng.random_range(0..SHARED_KEYS);
         (
-            format!("{}/shared/{number}", desk.history.run()),
+            format!("{}/shared/{number}", run_state.history.run()),
             rng.random_range(0..8),
         )
     };
@@ -128,7 +127,7 @@ async fn operate(
         2..=4 => actor.get(level, &key).await.map(drop),
         5 => actor.increment(level).await.map(drop),
         6 => {
-            let counter = desk.ledger.counter(desk.history.run());
+            let counter = run_state.ledger.counter(run_state.history.run());
             actor.read(level, &counter).await.map(drop)
         }
         _ => actor.add(level, &key).await.map(drop),

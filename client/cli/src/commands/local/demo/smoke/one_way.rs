@@ -15,26 +15,28 @@ use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 use super::{CUT_REGION, SmokeResults, milliseconds};
 
-/// How long an operation may take that must succeed.
+/// The timeout of an operation that must succeed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Puts and gets in each region, one after another.
 const ROUNDS: usize = 200;
 
-/// Cuts what the region sends, measures eventual operations in every region, and heals the cut.
+/// Cuts the region's outbound traffic, measures eventual operations in every region, and heals the cut.
 pub(super) async fn run(
     cluster: &Cluster,
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     figures: &mut SmokeResults,
 ) -> Result<()> {
     let region = REGIONS[CUT_REGION];
-    desk.history.nemesis(&format!("cut {region} (outbound)"));
+    run_state
+        .history
+        .nemesis(&format!("cut {region} (outbound)"));
     cluster
         .links
         .set(CUT_REGION, None, CutDirection::Outbound, true);
     let (mut puts, mut gets) = (Vec::new(), Vec::new());
     for (region, name) in REGIONS.iter().enumerate() {
-        let measured = measure(desk, region).await;
+        let measured = measure(run_state, region).await;
         let (put, get) = measured.with_context(|| {
             format!("testing eventual operations in {name} during a one-way partition")
         })?;
@@ -45,7 +47,9 @@ pub(super) async fn run(
             get.value_at_quantile(0.5),
         )));
     }
-    desk.history.nemesis(&format!("heal {region} (outbound)"));
+    run_state
+        .history
+        .nemesis(&format!("heal {region} (outbound)"));
     cluster
         .links
         .set(CUT_REGION, None, CutDirection::Outbound, false);
@@ -54,13 +58,13 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Times of eventual puts and gets as the caller sees them, in microseconds.
+/// Measures the client-side latency of eventual puts and gets, in microseconds.
 async fn measure(
-    desk: &Arc<SharedRunState>,
+    run_state: &Arc<SharedRunState>,
     region: usize,
 ) -> Result<(Histogram<u64>, Histogram<u64>)> {
-    let mut actor = Actor::new(desk, region, DEADLINE);
-    let key = format!("{}/one way/{}", desk.history.run(), REGIONS[region]);
+    let mut actor = Actor::new(run_state, region, DEADLINE);
+    let key = format!("{}/one way/{}", run_state.history.run(), REGIONS[region]);
     let (mut puts, mut gets) = (histogram(3), histogram(3));
     for _ in 0..ROUNDS {
         let started = Instant::now();

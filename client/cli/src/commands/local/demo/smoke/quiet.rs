@@ -8,17 +8,16 @@ use tokio::time::sleep;
 use super::super::cluster::Cluster;
 use super::SmokeResults;
 
-/// How long the pairs are watched. Longer than a few heartbeats.
+/// How long the traffic is measured. This spans several heartbeats.
 const WATCHED: Duration = Duration::from_secs(4);
 
 /// How long the last acknowledgements may take before the cluster counts as quiet.
 const SETTLED: Duration = Duration::from_secs(1);
 
-/// Bytes that a quiet pair of nodes may send each second, both directions of both its connections
-/// together, with the frames around the messages.
+/// The maximum bytes per second between an idle pair of nodes. This covers both directions of both connections, including framing.
 const PAIR_BYTES_MAX: u64 = 1024;
 
-/// Counts what passes through the links of the busiest pair of nodes in different regions.
+/// Measures the traffic of the busiest pair of nodes in different regions.
 pub(super) async fn run(cluster: &Cluster, figures: &mut SmokeResults) -> Result<()> {
     sleep(SETTLED).await;
     let before = cluster.links.bytes_by_pair();

@@ -51,12 +51,12 @@ fn the_table_has_a_row_per_region_and_level() {
         lines.iter().all(|line| line.len() < 80),
         "a narrow terminal does not wrap it"
     );
-    // Nothing measured is a dash, not a zero.
+    // A missing measurement is shown as a dash, not as zero.
     assert!(lines[3].contains("0.0        -        -"), "{}", lines[3]);
 }
 
 #[test]
-fn a_cut_stands_in_the_first_line() {
+fn the_first_line_shows_active_cuts() {
     let text = view(&measured(), &["us-east (inbound)", "ap-northeast"]).table();
     assert!(
         text.starts_with("up 02:05   CUT: us-east (inbound), ap-northeast\n"),
@@ -78,7 +78,7 @@ fn piped_output_is_one_line_per_period() {
 }
 
 #[test]
-fn a_terminal_is_drawn_over_except_after_news() {
+fn the_table_is_redrawn_in_place_except_after_a_message() {
     let cells = measured();
     let mut screen = Screen::new(true);
     assert!(
@@ -98,7 +98,7 @@ fn a_terminal_is_drawn_over_except_after_news() {
 }
 
 #[test]
-fn the_lag_is_that_of_the_worst_node() {
+fn region_lag_is_the_maximum_over_its_nodes() {
     let status = |shards: &[u64]| {
         let peer = |shards: &u64| PeerStatus {
             shards_behind: *shards,
@@ -114,7 +114,7 @@ fn the_lag_is_that_of_the_worst_node() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_named() {
+fn the_view_names_unresponsive_nodes() {
     let cells = measured();
     let view = View {
         silent: vec!["us-east-1".to_owned(), "us-east-2".to_owned()],

@@ -7,10 +7,10 @@ use std::net::Ipv4Addr;
 
 use crate::commands::data::kv::import::args::Cells;
 
-/// Between groups of three digits, besides the comma or the point: no-break spaces and apostrophes.
+/// The thousands separators other than the comma and the point: no-break spaces and apostrophes.
 const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '\u{2019}'];
 
-/// What spreadsheets write where a formula has no result.
+/// The error values that spreadsheets write when a formula has no result.
 const ERRORS: [&str; 8] = [
     "#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!",
 ];
@@ -19,16 +19,16 @@ const ERRORS: [&str; 8] = [
 const UNCHANGED: &str = "import it unchanged: use --cells text, or use --convert to name only the columns that \
      --cells should convert";
 
-/// A cell as it stands in the file.
+/// A cell as it appears in the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cell {
     pub(super) text: String,
-    /// Between quotes blanks are meant.
+    /// In a quoted cell, surrounding spaces are significant.
     pub(super) quoted: bool,
 }
 
 impl Cell {
-    /// Whether nothing stands in it.
+    /// Whether the cell is empty or contains only whitespace.
     pub(super) fn is_blank(&self) -> bool {
         self.text.trim().is_empty()
     }
@@ -94,7 +94,7 @@ fn check_intact(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The one way in which it is written everywhere; `None` if it is neither a number nor a truth value.
+/// Normalizes a number or a boolean. Returns `None` for any other text.
 fn tidied(text: &str, cells: Cells) -> Result<Option<String>, String> {
     if matches!(text, "TRUE" | "FALSE") {
         return Ok(Some(text.to_lowercase()));
@@ -104,7 +104,7 @@ fn tidied(text: &str, cells: Cells) -> Result<Option<String>, String> {
         Cells::Point | Cells::Text => (with_point(text), with_comma(text), "point"),
     };
     match other {
-        // 12.5 says the same to everybody.
+        // A number that is already in normal form, such as 12.5, is accepted in either format.
         Some(other) if number.is_none() && other != text => Err(format!(
             "`{text}` is not a number with a decimal {name}: correct the cell, or {UNCHANGED}"
         )),
@@ -128,14 +128,14 @@ fn unambiguous(text: &str, points: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// A number with a decimal point, without what groups its digits.
+/// Normalizes a number that uses a decimal point, by removing its thousands separators.
 fn with_point(text: &str) -> Option<String> {
     number(text, '.', ',')
 }
 
-/// The same of one with a decimal comma.
+/// Normalizes a number that uses a decimal comma.
 fn with_comma(text: &str) -> Option<String> {
-    // Each of its parts may have three digits.
+    // An IPv4 address can look like a number with points as thousands separators.
     match text.parse::<Ipv4Addr>() {
         Ok(_) => None,
         Err(_) => number(text, ',', '.'),
@@ -167,7 +167,7 @@ fn number(text: &str, decimal: char, group: char) -> Option<String> {
     good.then(|| format!("{sign}{whole}{fraction}"))
 }
 
-/// The sign and what it stands at: `-5`, or as word processors and accountants write it.
+/// Splits a number into its sign and digits. Accepts `-5`, `5-`, `(5)` and the Unicode minus sign.
 fn signed(text: &str) -> (&'static str, &str) {
     let bracketed = || text.strip_prefix('(')?.strip_suffix(')');
     let negative = text
@@ -186,7 +186,7 @@ fn is_ordinary_exponent_form(text: &str) -> bool {
         })
 }
 
-/// Spreadsheets show long numbers as 4.00638E+12, and save what they show.
+/// Whether a spreadsheet has shortened a long number. Spreadsheets display such numbers as 4.00638E+12, and save them that way.
 fn is_shortened(text: &str) -> bool {
     let Some((number, exponent)) = text.split_once(['E', 'e']) else {
         return false;
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_one_meaning_stays_as_it_is() {
+    fn unambiguous_cells_are_unchanged() {
         for text in [
             "",
             "Anna",
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_several_is_refused_until_an_option_says_which() {
+    fn ambiguous_numbers_are_rejected_without_the_cells_option() {
         for (text, point, comma) in [
             ("12,5", "", "12.5"),
             ("1,234.5", "1234.5", ""),
@@ -269,7 +269,7 @@ mod tests {
             let refused = read(None).unwrap_err();
             assert!(refused.contains("--cells text"), "{refused}");
             assert_eq!(read(Some(Cells::Text)).as_deref(), Ok(text));
-            // Nothing stands for a refusal.
+            // An empty string means that the cell is rejected.
             assert_eq!(read(Some(Cells::Point)).unwrap_or_default(), point);
             assert_eq!(read(Some(Cells::Comma)).unwrap_or_default(), comma);
         }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_spreadsheet_has_damaged_is_only_taken_as_text() {
+    fn cells_damaged_by_a_spreadsheet_are_accepted_only_as_text() {
         for text in ["4.00638E+12", "4,00638E+12", "1,5E-05", "#N/A"] {
             for cells in [None, Some(Cells::Point), Some(Cells::Comma)] {
                 assert!(cell(text, true).value(cells, true).is_err(), "{text}");
