@@ -1,7 +1,6 @@
-//! The demo from start to stop, as a user has it: real processes, real ports, real files.
+//! Runs the demo from start to stop as a user would, with real processes, ports and files.
 //!
-//! One test at a time: three nodes with WAN delays on a small machine leave no room for a second
-//! demo beside them.
+//! The tests run one at a time, because a small machine cannot run two demos at once.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -17,14 +16,14 @@ use serde_json::Value as Json;
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// Ports of one demo, from the base to the last link.
+/// The number of ports that one demo uses, from the base to the last link.
 const PORTS: u16 = 210;
 
 fn alone() -> MutexGuard<'static, ()> {
     ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A base from which all ports are free now; below the range that the system gives out by itself.
+/// A base port whose whole range is currently free, below the ephemeral range.
 fn free_base() -> u16 {
     let start = 10_000 + (std::process::id() % 80) as u16 * 250;
     let bases = (0..80).map(|step| 10_000 + (start - 10_000 + step * 250) % 20_000);
@@ -76,12 +75,12 @@ fn assert_gone(directory: &Path) {
             return;
         }
         assert!(Instant::now() < give_up, "left behind: {left:?}");
-        // Processes of somebody else's children: nobody tells when they are gone.
+        // The nodes are not children of this process, so their exit must be polled.
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// A demo that was ready when this was made, and is killed when this is dropped.
+/// A demo that has become ready. Dropping this kills it.
 struct Running {
     child: Child,
     directory: PathBuf,
@@ -107,7 +106,7 @@ impl Running {
         running
     }
 
-    /// Reads on until a line of the output has these words; the line.
+    /// Reads the output until a line contains these words, and returns that line.
     fn wait_for(&mut self, words: &str) -> String {
         loop {
             let mut line = String::new();
@@ -135,7 +134,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Fails when it has ended, which is as good.
+        // This fails harmlessly if the demo has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -148,7 +147,7 @@ fn hansa(arguments: &[&str]) -> Output {
         .unwrap()
 }
 
-/// What a command that ends well prints.
+/// Runs a command that must succeed, and returns its output.
 fn done(arguments: &[&str]) -> String {
     let output = hansa(arguments);
     let errors = text(&output.stderr);
@@ -156,7 +155,7 @@ fn done(arguments: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// Asks again and again until it is so; `shown` says what there is instead, should it never be.
+/// Polls until a condition holds. On a timeout, `shown` describes the actual state.
 fn until(what: &str, is_so: impl Fn() -> bool, shown: impl Fn() -> String) {
     until_within(Duration::from_secs(90), what, is_so, shown);
 }
@@ -170,7 +169,7 @@ fn until_within(time: Duration, what: &str, is_so: impl Fn() -> bool, shown: imp
 }
 
 #[test]
-fn smoke_tells_the_whole_story() {
+fn smoke_test_runs_all_its_steps() {
     let _alone = alone();
     let folder = tempfile::tempdir().unwrap();
     let history = folder.path().join("history.jsonl");
@@ -217,7 +216,7 @@ fn smoke_tells_the_whole_story() {
 }
 
 #[test]
-fn a_signal_ends_the_demo_and_its_nodes() {
+fn a_signal_stops_the_demo_and_its_nodes() {
     let _alone = alone();
     for signal in [Signal::INT, Signal::TERM] {
         let mut running = Running::start(free_base(), &["--engine", "memory"]);
@@ -234,7 +233,7 @@ fn a_signal_ends_the_demo_and_its_nodes() {
 }
 
 #[test]
-fn the_nodes_end_when_the_demo_is_killed() {
+fn the_nodes_exit_when_the_demo_is_killed() {
     let _alone = alone();
     let mut running = Running::start(free_base(), &["--engine", "memory"]);
     running.signal(Signal::KILL);
@@ -242,7 +241,7 @@ fn the_nodes_end_when_the_demo_is_killed() {
     assert_gone(&running.directory);
 }
 
-/// From us-east the nearest region is 90 ms away, the farthest 150.
+/// From us-east, the nearest region is 90 ms away and the farthest is 150 ms away.
 fn reads_get_the_best_level_that_holds(endpoint: &str) {
     let put = ["kv", "put", "profiles", "wished", "for"];
     done(&[&put[..], &["--level", "strong", "--endpoint", endpoint]].concat());
@@ -260,7 +259,7 @@ fn reads_get_the_best_level_that_holds(endpoint: &str) {
     assert_eq!(near["missed_wishes"][0], "TOO_FAR");
     let far = receipt("strong@20s,session");
     assert_eq!((&far["level"], &far["wish"]), (&"strong".into(), &0.into()));
-    // Without a bound it is up to a second and a half.
+    // Without a bound, the staleness can reach 1.5 s.
     for _ in 0..5 {
         let fresh = receipt("bounded=700ms");
         assert!(fresh["staleness_ms"].as_u64().unwrap() <= 700, "{fresh}");
@@ -301,7 +300,7 @@ fn a_region_is_cut_and_healed_from_a_second_terminal_and_by_schedule() {
 }
 
 #[test]
-fn what_a_cut_region_lost_is_listed_once_and_written_back() {
+fn conflicts_from_a_partition_are_listed_once_and_can_be_restored() {
     let _alone = alone();
     let base = free_base();
     let mut running = Running::start(base, &["--engine", "memory"]);
@@ -311,7 +310,7 @@ fn what_a_cut_region_lost_is_listed_once_and_written_back() {
         let at = ["--level", "eventual", "--endpoint", &ports[port]];
         done(&[&["kv", "put", "profiles", key, value], &at[..]].concat());
     };
-    // To the third region alone nobody who was cut off could list anything.
+    // Query only us-east, so that the command must discover the other nodes.
     let conflicts = |arguments: &[&str]| {
         let all = ["--endpoint", &ports[0], "-o", "json"];
         hansa(&[&["conflicts"], arguments, &all[..]].concat())
@@ -341,7 +340,7 @@ fn what_a_cut_region_lost_is_listed_once_and_written_back() {
     done(&["admin", "heal", "ap-northeast", "--admin", &admin]);
     let shown = || format!("{:?}", listed());
     until("both conflicts", || listed().len() >= 2, shown);
-    // All nodes have found both by then.
+    // After two more status lines, all nodes have detected both conflicts.
     running.wait_for("| ap-northeast lag=");
     running.wait_for("| ap-northeast lag=");
     let found = listed();
@@ -366,7 +365,7 @@ fn what_a_cut_region_lost_is_listed_once_and_written_back() {
     let strong = ["--level", "strong", "--endpoint", &ports[1]];
     let get = [&["kv", "get", "profiles", "ledger/a"], &strong[..]].concat();
     assert_eq!(done(&get), "cut");
-    // The winner is not there any more.
+    // The row no longer holds the winning value.
     let again = conflicts(&["restore", id]);
     assert_eq!(again.status.code(), Some(1), "{}", text(&again.stderr));
     assert!(text(&again.stderr).contains("--force"));
@@ -379,7 +378,7 @@ fn what_a_cut_region_lost_is_listed_once_and_written_back() {
 }
 
 #[test]
-fn an_evicted_region_begins_anew_and_keeps_what_was_written_there() {
+fn an_evicted_region_rejoins_with_a_new_store_and_keeps_its_writes() {
     let _alone = alone();
     let base = free_base();
     let mut running = Running::start(base, &[]);
@@ -429,7 +428,7 @@ fn an_evicted_region_begins_anew_and_keeps_what_was_written_there() {
     wait("being there", &|| !away(&status()));
     assert_ne!(status()["nodes"][2]["incarnation"], before);
 
-    // The old store stays; nothing of it has to be merged in any more.
+    // The old store is kept, but none of it remains to be merged.
     let data = running.directory.join("ap-northeast-1");
     let names = fs::read_dir(data)
         .unwrap()
@@ -445,7 +444,7 @@ fn an_evicted_region_begins_anew_and_keeps_what_was_written_there() {
 }
 
 #[test]
-fn a_kept_directory_keeps_what_was_written() {
+fn a_kept_directory_preserves_writes_across_restarts() {
     let _alone = alone();
     let (base, folder) = (free_base(), tempfile::tempdir().unwrap());
     let directory = folder.path().join("kept");
@@ -472,7 +471,7 @@ fn a_kept_directory_keeps_what_was_written() {
             _ => hansa(&[&["kv", "get", "profiles", "kept"], &asked[..]].concat()),
         });
         let id = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
-        // It may have ended by itself: the assertions below say so.
+        // The demo may have exited already. The assertions below detect that.
         let _ = kill_process(id, Signal::TERM);
         let rest: Vec<String> = errors.map_while(Result::ok).collect();
         assert!(child.wait().unwrap().success(), "start {start}: {rest:?}");
@@ -485,8 +484,8 @@ fn a_kept_directory_keeps_what_was_written() {
 }
 
 #[test]
-fn a_port_in_use_is_named_and_nothing_is_started() {
-    // The port it takes could be one that another demo was about to use.
+fn demo_reports_a_busy_port_and_starts_nothing() {
+    // Otherwise this test could occupy a port that another demo is about to use.
     let _alone = alone();
     let base = free_base();
     let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2)).unwrap();
@@ -498,7 +497,7 @@ fn a_port_in_use_is_named_and_nothing_is_started() {
 }
 
 #[test]
-fn a_killed_node_is_named_and_comes_back_by_the_command_that_is_printed() {
+fn demo_reports_a_killed_node_and_the_printed_command_restarts_it() {
     let _alone = alone();
     let mut running = Running::start(free_base(), &[]);
     let settings = running.directory.join("eu-central-1.toml");
@@ -507,7 +506,7 @@ fn a_killed_node_is_named_and_comes_back_by_the_command_that_is_printed() {
     running.wait_for("eu-central-1 exited (signal: 9 (SIGKILL)) and will not be restarted");
     let command = running.wait_for("serve --config eu-central-1.toml");
     running.wait_for("no-answer=eu-central-1 ");
-    // `exec` in the place of the shell, so that the child is the node.
+    // `exec` replaces the shell, so that the child process is the node.
     let command = command.replace("&& ", "&& exec ");
     let mut again = Command::new("sh")
         .args(["-c", command.trim().trim_matches(['(', ')'])])
@@ -522,7 +521,7 @@ fn a_killed_node_is_named_and_comes_back_by_the_command_that_is_printed() {
     assert!(running.child.wait().unwrap().success());
 }
 
-/// The nodes of a demo, as `--endpoint` has them.
+/// The demo's nodes as a value for `--endpoint`.
 fn endpoints(base: u16) -> String {
     let regions = ["us-east", "eu-central", "ap-northeast"].into_iter();
     let nodes = regions.zip(base + 1..);
@@ -530,14 +529,14 @@ fn endpoints(base: u16) -> String {
     nodes.collect::<Vec<_>>().join(",")
 }
 
-/// A command as a document shows it, and the lines that are shown under it.
+/// A command from a document, and its documented output.
 #[derive(Debug, Default)]
 struct Shown {
     command: String,
     answer: Vec<String>,
 }
 
-/// All commands in the console blocks of a document that ask a running demo.
+/// The commands in a document's console blocks that use a running demo.
 fn shown_in(document: &str) -> Vec<Shown> {
     let (mut all, mut in_console) = (Vec::<Shown>::new(), false);
     for line in document.lines() {
@@ -553,12 +552,12 @@ fn shown_in(document: &str) -> Vec<Shown> {
             _ => {}
         }
     }
-    // These begin the demo itself.
+    // These commands start the demo itself.
     all.retain(|it| !it.command.starts_with("alias ") && !it.command.starts_with("cargo "));
     all
 }
 
-/// Whether the lines of an answer are in this order among those that were printed; `...` stands for anything.
+/// Whether the expected lines appear in the output in this order. `...` matches anything.
 fn is_answer(printed: &str, answer: &[String]) -> bool {
     let mut lines = printed.lines();
     let holds = |line: &str, wanted: &str| {
@@ -575,7 +574,7 @@ fn is_answer(printed: &str, answer: &[String]) -> bool {
 }
 
 impl Shown {
-    /// Runs it in a shell, as a reader would: again where what it looks for may take a moment.
+    /// Runs the command in a shell, as a reader would. Retries if the expected output may take a moment to appear.
     fn try_out(&self, base: u16, folder: &Path, certs: Option<&str>) {
         let endpoints = endpoints(base).replace("http://", "");
         let script = format!(
@@ -584,7 +583,7 @@ impl Shown {
         );
         let adds = [" incr ", " atomic ", " cas "];
         let once = adds.iter().any(|it| self.command.contains(it));
-        // Whether it did as shown, and what it did.
+        // Returns whether the output matches the document, and the output.
         let attempt = || {
             let output = Command::new("bash")
                 .args(["-c", &script])
@@ -611,7 +610,7 @@ impl Shown {
 }
 
 #[test]
-fn documented_commands_do_what_the_documents_say() {
+fn documented_commands_print_the_documented_output() {
     let _alone = alone();
     let base = free_base();
     let _running = Running::start(base, &["--engine", "memory"]);
@@ -632,7 +631,7 @@ fn documented_commands_do_what_the_documents_say() {
         ("docs/operate/monitoring.md", 7),
         ("docs/operate/backup.md", 3),
         ("docs/operate/import-export.md", 3),
-        // Last: nothing that it writes is looked at, and it may arrive late.
+        // The README comes last, because its writes may arrive late and nothing may depend on them.
         ("README.md", 11),
     ] {
         let shown = shown_in(&fs::read_to_string(root.join(name)).unwrap());
@@ -644,7 +643,7 @@ fn documented_commands_do_what_the_documents_say() {
 }
 
 #[test]
-fn an_answer_is_found_line_by_line() {
+fn expected_output_is_matched_line_by_line() {
     let answer = |lines: &[&str]| lines.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
     let printed = "level  strong\nprice  1 trip, 90 ms\n";
     assert!(is_answer(printed, &answer(&["strong", "price ... ms"])));
@@ -652,8 +651,8 @@ fn an_answer_is_found_line_by_line() {
     assert!(!is_answer(printed, &answer(&["price ... trips"])));
 }
 
-/// Commands, by the definition that describes what they print as JSON and the code that they end with. In this order: later ones look at
-/// what earlier ones left.
+/// Each entry has a schema definition, the expected exit code and a command. The order matters, because later commands read the
+/// writes of earlier commands.
 const DESCRIBED: &[(&str, i32, &str)] = &[
     ("kv put", 0, "kv put profiles a 1"),
     ("kv get", 0, "kv get profiles a"),
@@ -711,7 +710,7 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
 ];
 
 #[test]
-fn what_is_printed_as_json_is_as_described() {
+fn json_output_matches_the_schema() {
     let _alone = alone();
     let base = free_base();
     let _running = Running::start(base, &["--engine", "memory"]);
@@ -720,7 +719,7 @@ fn what_is_printed_as_json_is_as_described() {
     let schema: Json = serde_json::from_str(&done(&["config", "schema"])).unwrap();
     for (definition, code, command) in DESCRIBED {
         let mut words: Vec<&str> = command.split(' ').collect();
-        // `check` is for other programs, and has a word of its own.
+        // `check` is meant for monitoring systems, and has its own format option.
         words.extend(match words[0] {
             "check" => ["--format", "json"],
             _ => ["-o", "json"],
@@ -728,7 +727,7 @@ fn what_is_printed_as_json_is_as_described() {
         let output = Command::new(env!("CARGO_BIN_EXE_hansa"))
             .args(words)
             .env("HANSA_ENDPOINTS", endpoints(base))
-            // Who writes reads there, too.
+            // Read in the region that received the writes.
             .env("HANSA_REGION", "us-east")
             .env("HANSA_DEMO_ADMIN", format!("http://127.0.0.1:{base}"))
             .env("HANSA_CONTEXTS", folder.path().join("contexts.toml"))
@@ -760,7 +759,7 @@ fn what_is_printed_as_json_is_as_described() {
 }
 
 #[test]
-fn a_secured_demo_says_what_to_show() {
+fn a_secure_demo_prints_the_credentials_to_use() {
     let _alone = alone();
     let base = free_base();
     let mut running = Running::start(base, &["--secure"]);
@@ -778,7 +777,7 @@ fn a_secured_demo_says_what_to_show() {
     );
     let refused = hansa(&get);
     assert_eq!(refused.status.code(), Some(3), "{}", text(&refused.stderr));
-    // A context knows what to show.
+    // A context supplies the credentials.
     let contexts = running.directory.join("contexts.toml");
     let with_context = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
@@ -823,7 +822,7 @@ fn a_secured_demo_says_what_to_show() {
     }
 }
 
-/// Whether JSON is as the schema's definition of this name says.
+/// Asserts that JSON matches the schema definition with this name.
 fn assert_described(schema: &Json, definition: &str, shown: &Json) {
     let mut described = schema.clone();
     described["$ref"] = format!("#/$defs/{}", definition.replace(' ', "%20")).into();
@@ -834,14 +833,14 @@ fn assert_described(schema: &Json, definition: &str, shown: &Json) {
 }
 
 #[test]
-fn a_chosen_level_counts_everywhere_and_a_drained_node_sends_its_clients_away() {
+fn a_new_default_level_applies_everywhere_and_clients_leave_a_drained_node() {
     let _alone = alone();
     let base = free_base();
     let running = Running::start(base, &[]);
     let ports: Vec<String> = (1..=3).map(|n| format!("127.0.0.1:{}", base + n)).collect();
     let all = ports.join(",");
     let receipt = |endpoints: &str| -> Json {
-        // Nobody has written it.
+        // This key has never been written.
         let get = ["kv", "get", "profiles", "nobody", "--endpoint", endpoints];
         let shown = hansa(&[&get[..], &["-o", "json"]].concat()).stdout;
         serde_json::from_slice::<Json>(&shown).unwrap()["receipt"].clone()
@@ -875,7 +874,7 @@ fn a_chosen_level_counts_everywhere_and_a_drained_node_sends_its_clients_away() 
         drained.contains("us-east-1 is drained and will not serve clients"),
         "{drained}"
     );
-    // Whoever knows more than one endpoint goes on.
+    // A client with several endpoints fails over.
     let both = format!("us-east={},eu-central={}", ports[0], ports[1]);
     assert_eq!(receipt(&both)["served_by"], "eu-central-1");
     let shown = done(&["region", "list", "--endpoint", &all]);

@@ -1,4 +1,4 @@
-//! Backups of real nodes in this process, written, damaged and restored by the binary; and their rows, compared by it.
+//! Backup, restore, recovery and repair, run through the binary against real nodes in this process.
 
 use serde_json::Value as Json;
 use std::fs;
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::nodes::{Cluster, PATIENCE, Shape, code, err};
 
-/// What everybody can read at level strong of the rows that [`fill`] wrote.
+/// Reads the rows that [`fill`] wrote, at level `strong`.
 fn contents(cluster: &Cluster) -> Vec<String> {
     let read = |words: &&str| {
         let words: Vec<&str> = words.split(' ').collect();
@@ -40,7 +40,7 @@ const ROWS: [&str; 11] = [
     "remote key",
 ];
 
-/// Writes every type at both ends of the scale, and deletes some of it.
+/// Writes every value type, at both the default level and `strong`, and deletes some rows.
 fn fill(cluster: &Cluster) {
     let strong = ["--level", "strong"];
     for (line, level) in [
@@ -74,7 +74,7 @@ fn fill(cluster: &Cluster) {
     }
 }
 
-/// A folder, and the backup that is to come into it.
+/// A temporary directory, and the path for a backup inside it.
 fn place() -> (TempDir, String) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("backup").display().to_string();
@@ -111,17 +111,17 @@ const AWAY: Shape = Shape {
 };
 
 #[test]
-fn a_backup_goes_into_a_cluster_of_another_shape_and_adds_up_there() {
+fn a_backup_merges_into_a_cluster_with_a_different_topology() {
     let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
     fill(&home);
     let (_folder, backup) = place();
     let saved = home.json(&["backup", "create", &backup]);
     assert_eq!((&saved["shards"], &saved["kept"]), (&20.into(), &0.into()));
-    // Deleted rows are in it, too.
+    // The backup also contains deleted rows.
     assert_eq!(saved["rows"], ROWS.len() + 1);
     assert_eq!(home.json(&["backup", "verify", &backup])["whole"], true);
 
-    // What was counted and added strongly before the backup came stays.
+    // Strong writes from before the restore are preserved.
     away.ok(&["kv", "incr", "stock", "tea", "100", "--level", "strong"]);
     let restored = away.json(&["backup", "restore", &backup]);
     assert_eq!(restored["rows"], saved["rows"]);
@@ -130,10 +130,10 @@ fn a_backup_goes_into_a_cluster_of_another_shape_and_adds_up_there() {
     let tea = tea.unwrap();
     *tea = tea.replace(" 11", " 111");
     assert_eq!(contents(&away), expected);
-    // A second time it changes nothing.
+    // A second restore changes nothing.
     away.ok(&["backup", "restore", &backup]);
     assert_eq!(contents(&away), expected);
-    // And what is written now wins, also an add of what was removed there.
+    // New writes win over the backup, even the addition of an element that the backup has as removed.
     away.ok(&["kv", "put", "profiles", "ben", "Bonn"]);
     away.ok(&["kv", "add", "carts", "ada", "salt", "--level", "strong"]);
     away.ok(&["backup", "restore", &backup, "profiles", "carts"]);
@@ -143,7 +143,7 @@ fn a_backup_goes_into_a_cluster_of_another_shape_and_adds_up_there() {
         "kv", "contains", "carts", "ada", "salt", "--level", "strong",
     ]);
 
-    // Back at home what was counted here counts once. No single node held all of it.
+    // After a restore into the original cluster, each increment counts once. No single node held the whole backup.
     let back = format!("{backup}-2");
     assert_eq!(away.json(&["backup", "create", &back])["shards"], 35);
     home.ok(&["backup", "restore", &back]);
@@ -151,7 +151,7 @@ fn a_backup_goes_into_a_cluster_of_another_shape_and_adds_up_there() {
 }
 
 #[test]
-fn at_home_nothing_comes_back_that_was_deleted_since() {
+fn a_restore_into_the_same_cluster_does_not_resurrect_deleted_rows() {
     let home = Cluster::start(HOME);
     fill(&home);
     let (_folder, backup) = place();
@@ -166,7 +166,7 @@ fn at_home_nothing_comes_back_that_was_deleted_since() {
 }
 
 #[test]
-fn a_backup_that_was_interrupted_goes_on_and_no_other_one_is_mixed_in() {
+fn an_interrupted_backup_resumes_and_is_never_mixed_with_another() {
     let home = Cluster::start(HOME);
     fill(&home);
     let (_folder, backup) = place();
@@ -185,7 +185,7 @@ fn a_backup_that_was_interrupted_goes_on_and_no_other_one_is_mixed_in() {
     }
     running.kill().unwrap();
     running.wait().unwrap();
-    // It may have been quicker than the kill.
+    // The backup may have finished before the kill.
     let _ = fs::remove_file(Path::new(&backup).join("manifest"));
     let last = Path::new(&backup).join("remote-0003.rows");
     let _ = fs::remove_file(&last);
@@ -201,7 +201,7 @@ fn a_backup_that_was_interrupted_goes_on_and_no_other_one_is_mixed_in() {
         "{}",
         err(&others)
     );
-    // Built anew under the same id it is another cluster.
+    // A cluster that is rebuilt under the same ID is a different cluster.
     let anew = Cluster::start(HOME);
     let other = anew.hansa(&["backup", "create", &backup]);
     assert_eq!(code(&other), 2);
@@ -246,7 +246,7 @@ fn a_restore_that_was_interrupted_is_repeated() {
 }
 
 #[test]
-fn a_damaged_backup_is_named_and_not_restored() {
+fn a_damaged_backup_is_reported_and_not_restored() {
     let home = Cluster::start(HOME);
     fill(&home);
     let (_folder, backup) = place();
@@ -285,14 +285,14 @@ fn a_damaged_backup_is_named_and_not_restored() {
     home.ok(&["backup", "restore", &backup, "remote"]);
 }
 
-/// Stops the nodes of all regions but the first ones.
+/// Stops the nodes of all but the first `regions` regions.
 fn lose_all_but(cluster: &mut Cluster, regions: usize) {
     cluster.endpoints.truncate(regions);
     cluster.stop(regions..);
 }
 
 #[test]
-fn what_is_left_of_a_cluster_goes_into_the_next_one() {
+fn recover_saves_the_surviving_data_for_a_new_cluster() {
     let mut away = Cluster::start(AWAY);
     fill(&away);
     let healthy = away.hansa(&["admin", "recover"]);
@@ -304,7 +304,7 @@ fn what_is_left_of_a_cluster_goes_into_the_next_one() {
     );
     away.until(&["repair", "verify"], 0);
     let mut before = contents(&away);
-    // Acknowledged by a majority: the region that is left may have no more than accepted them.
+    // A majority acknowledges these writes, but the surviving region may only have accepted them.
     let other = away.endpoints[2].clone();
     for key in 0..50 {
         let put = ["kv", "put", "profiles", &key.to_string(), "kept"];
@@ -358,7 +358,7 @@ fn what_is_left_of_a_cluster_goes_into_the_next_one() {
 fn all_nodes_compare_their_rows() {
     let away = Cluster::start(AWAY);
     fill(&away);
-    // What is on its way differs.
+    // Rows differ while replication is in progress.
     away.until(&["repair", "verify"], 0);
     let nodes = away.ok(&["repair", "run", "-o", "json"]);
     let nodes: Json = serde_json::from_str(&nodes).unwrap();

@@ -1,4 +1,4 @@
-//! A cluster with certificates: who gets in, and who does not.
+//! Authentication in a cluster with certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ const SHAPE: Shape = Shape {
     keyspaces: &[("locks", "register", "strong_wins")],
 };
 
-/// The nodes of `SHAPE`, as far as certificates are made for them.
+/// A topology with the nodes of `SHAPE`, for generating their certificates.
 const TOPOLOGY: &str = r#"
     cluster_id = "secured"
     epoch = 1
@@ -55,7 +55,7 @@ fn certs(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A folder of certificates for the cluster, in a place that lasts as long as the first value.
+/// Creates the cluster's certificate directory, which exists until the `TempDir` is dropped.
 fn made() -> (TempDir, PathBuf) {
     let place = tempfile::tempdir().unwrap();
     let topology = place.path().join("topology.toml");
@@ -80,7 +80,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn who_has_a_certificate_of_the_cluster_gets_in() {
+fn only_clients_with_a_cluster_certificate_are_served() {
     let (_place, dir) = made();
     let cluster = Cluster::start_with(SHAPE, |it| it.certs = Some(dir.clone()));
     let put = ["kv", "put", "locks", "ada", "yes", "--level", "strong"];
@@ -92,12 +92,12 @@ fn who_has_a_certificate_of_the_cluster_gets_in() {
     let shown = cluster.json(&["kv", "get", "locks", "ada"]);
     assert_eq!(shown["value"], "yes");
 
-    // Plain text from this machine is taken, and shows nothing.
+    // A plaintext connection from this machine is accepted, but has no credentials.
     let plain = |arguments: &[&str]| {
         let mut command = cluster.command(arguments);
         command.env_remove("HANSA_CERTS").output().unwrap()
     };
-    // Of a node's state nobody gets anything, which `status` takes for no answer.
+    // The node does not reveal its state either, which `status` reports as no response.
     for (arguments, ends) in [(&["kv", "get", "locks", "ada"][..], 3), (&["status"], 5)] {
         let refused = plain(arguments);
         assert_eq!(code(&refused), ends, "{arguments:?}: {}", err(&refused));
@@ -105,7 +105,7 @@ fn who_has_a_certificate_of_the_cluster_gets_in() {
         assert!(said.to_lowercase().contains("unauthenticated"), "{said}");
     }
 
-    // So is nobody believed who has another authority.
+    // A client with certificates from another CA cannot connect.
     let (_elsewhere, other) = made();
     let mut command = cluster.command(&["kv", "get", "locks", "ada"]);
     let stranger = command.env("HANSA_CERTS", &other).output().unwrap();
@@ -152,7 +152,7 @@ fn sdk_takes_a_new_certificate_when_its_old_key_is_denied() {
     assert_eq!(get(&client).unwrap().receipt.attempts, 1);
 }
 
-/// What a command that fails says.
+/// Runs a command that must fail, and returns its error message.
 fn refused(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
     let output = command
@@ -166,9 +166,9 @@ fn refused(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn what_would_mix_people_or_leave_the_folder_is_refused() {
+fn certs_rejects_conflicting_identities_and_unsafe_names() {
     let (place, dir) = made();
-    // However the folder is written, the authority's key lies beside it.
+    // The CA's key is stored next to the directory, however the directory's path is spelled.
     let slash = format!("{}/", text(&dir));
     certs(&["user", &slash, "ada"]);
     certs(&["user", &format!("{slash}."), "eve"]);
@@ -189,7 +189,7 @@ fn what_would_mix_people_or_leave_the_folder_is_refused() {
         why.contains("node ada: a user certificate with that name already exists"),
         "{why}"
     );
-    // A node that moved gets a certificate for where it is now.
+    // A node whose address has changed gets a certificate for the new address.
     fs::write(&other, TOPOLOGY.replace("127.0.0.1:6", "db-3:7101")).unwrap();
     let moved = certs(&["create", "--topology", text(&other), text(&dir)]);
     assert_eq!(moved, "issued certificates for node-2\n");
@@ -197,7 +197,7 @@ fn what_would_mix_people_or_leave_the_folder_is_refused() {
 }
 
 #[test]
-fn a_folder_says_whose_certificates_it_has_and_makes_them_anew() {
+fn certificates_in_a_directory_are_listed_and_renewed() {
     let (_place, dir) = made();
     let before = fs::read(dir.join("node-1.crt")).unwrap();
     let shown = certs(&["show", text(&dir)]);
@@ -212,7 +212,7 @@ fn a_folder_says_whose_certificates_it_has_and_makes_them_anew() {
 }
 
 #[test]
-fn who_has_certificates_learns_that_a_cluster_has_none() {
+fn a_tls_client_reports_that_the_cluster_uses_plaintext() {
     let (_place, dir) = made();
     let cluster = Cluster::start(SHAPE);
     let mut command = cluster.command(&["kv", "get", "locks", "ready"]);
@@ -222,7 +222,7 @@ fn who_has_certificates_learns_that_a_cluster_has_none() {
 }
 
 impl Cluster {
-    /// Starts every node again with other settings, one after the other, each when all serve.
+    /// Performs a rolling restart with changed settings. Waits until all nodes serve before each next restart.
     fn roll(&mut self, change: impl Fn(&mut Settings)) {
         for number in 0..self.nodes.len() {
             change(&mut self.settings[number]);
@@ -230,12 +230,12 @@ impl Cluster {
         }
     }
 
-    /// Starts a node again, which listens for so long before it answers, and returns when all serve.
+    /// Restarts a node, which listens for `takes` before it starts responding. Waits until all nodes serve.
     fn restart(&mut self, number: usize, takes: Duration) {
         self.stop(number..=number);
         let settings = self.settings[number].clone();
         let begun = Instant::now();
-        // Its sockets go a moment after it.
+        // The node's sockets close shortly after it stops.
         let listeners = loop {
             match Listeners::bind(&settings) {
                 Ok(listeners) => break listeners,
@@ -260,14 +260,14 @@ impl Cluster {
     }
 }
 
-/// What each node says of itself.
+/// The status of each node.
 fn statuses(cluster: &Cluster) -> Vec<Json> {
     let lines = cluster.ok(&["status", "-o", "jsonl"]);
     let read = |line| serde_json::from_str(line).unwrap();
     lines.lines().map(read).collect()
 }
 
-/// Somebody who writes and reads all the time, and is never refused.
+/// A client that writes and reads continuously. None of its calls may fail.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicUsize>,
@@ -313,7 +313,7 @@ impl Load {
 
 /// Follows the procedure in docs/operate/certificates.md.
 #[test]
-fn a_running_cluster_moves_to_tls_and_back_without_a_refused_call() {
+fn a_running_cluster_switches_to_tls_and_back_without_a_failed_call() {
     let (_place, dir) = made();
     let mut cluster = Cluster::start_with(SHAPE, |it| it.engine = Engine::Fjall);
     let trouble = |cluster: &Cluster| statuses(cluster)[0]["certs_trouble"].to_string();
@@ -322,7 +322,7 @@ fn a_running_cluster_moves_to_tls_and_back_without_a_refused_call() {
     cluster.ok(&["kv", "put", "locks", "key", "value", "--ack-regions", "2"]);
     let plain = Load::on(&cluster, None);
     cluster.roll(|it| (it.certs, it.plain) = (Some(dir.clone()), Plain::Accept));
-    // The load is connected to whichever node it turned to last, and may be dialling just now.
+    // The load is connected to the node that it used last, and may be reconnecting right now.
     let tells = |node: &Json| {
         let told = node["certs_trouble"].to_string();
         told.contains("client connections and 0 peer connections have not presented a certificate")
@@ -353,7 +353,7 @@ fn a_node_that_is_slow_to_start_is_not_taken_for_one_without_certificates() {
     });
     cluster.restart(0, CONNECT_WITHIN + RECONNECT_PAUSE_MAX);
     let begun = Instant::now();
-    // A connection that was given up is counted until its end is noticed.
+    // An abandoned connection is counted until the node detects that it is closed.
     while statuses(&cluster)[0]["certs_trouble"] != "" {
         assert!(begun.elapsed() < PATIENCE, "{:?}", statuses(&cluster)[0]);
     }

@@ -21,7 +21,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn what_init_writes_passes_the_check() {
+fn files_from_config_init_pass_the_check() {
     let folder = tempfile::tempdir().unwrap();
     let made = hansa(folder.path(), &["config", "init", "new"]);
     assert_eq!(made.status.code(), Some(0), "{}", text(&made.stderr));
@@ -49,14 +49,14 @@ fn node_files(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn what_deploy_ships_passes_the_check() {
+fn files_in_deploy_pass_the_check() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut files = Vec::new();
     node_files(&deploy, &mut files);
     assert!(files.len() >= 4, "three regions and a service: {files:?}");
     for file in files {
         let file = file.to_str().unwrap();
-        // Certificates are made by who deploys.
+        // The operator creates the certificates during deployment.
         let check = ["config", "check", "--certs", "off", "--config", file];
         let checked = hansa(&deploy, &check);
         assert_eq!(checked.status.code(), Some(0), "{}", text(&checked.stderr));
@@ -64,7 +64,7 @@ fn what_deploy_ships_passes_the_check() {
 }
 
 #[test]
-fn a_wrong_setting_names_file_line_and_field() {
+fn the_error_for_an_invalid_setting_names_file_line_and_field() {
     let folder = tempfile::tempdir().unwrap();
     hansa(folder.path(), &["config", "init"]);
     let path = folder.path().join("node.toml");
@@ -78,12 +78,12 @@ fn a_wrong_setting_names_file_line_and_field() {
     let said = text(&checked.stderr);
     let line = format!("node.toml, line {}", broken.lines().count());
     assert!(said.contains(&line) && said.contains("engin"), "{said}");
-    // The node does not start on it either.
+    // The node also fails to start with this file.
     let serve = hansa(folder.path(), &["serve", "--config", "node.toml"]);
     assert_eq!(serve.status.code(), Some(2));
 }
 
-/// Checks `new/node.toml` with these variables; what is said on either stream.
+/// Checks `new/node.toml` with these variables. Returns the exit code and the output of both streams.
 fn checked(folder: &Path, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
     command.env_clear().envs(variables.iter().copied());
@@ -108,7 +108,7 @@ fn the_check_finds_variables_that_nothing_reads() {
             "{said}"
         );
     }
-    // What clients read, what others call alike, what Kubernetes tells, and blanks.
+    // Client variables, similar names of other programs, Kubernetes service variables and padded values are accepted.
     let fine = [
         ("HANSA_ENDPOINTS", "a:1"),
         ("HANSA_LEVEL", "strong"),
@@ -122,7 +122,7 @@ fn the_check_finds_variables_that_nothing_reads() {
 }
 
 #[test]
-fn the_check_finds_a_topology_that_the_data_refuses_and_addresses_without_brackets() {
+fn the_check_finds_a_mismatched_data_directory_and_addresses_without_brackets() {
     let folder = tempfile::tempdir().unwrap();
     hansa(folder.path(), &["config", "init", "new"]);
     let path = folder.path().join("new/topology.toml");
@@ -156,7 +156,7 @@ fn the_check_finds_a_topology_that_the_data_refuses_and_addresses_without_bracke
 }
 
 #[test]
-fn words_of_other_databases_lead_to_the_right_command() {
+fn commands_of_other_databases_get_the_right_suggestion() {
     let folder = tempfile::tempdir().unwrap();
     for (line, part) in [
         ("set k v", "kv put`: Write a register"),
@@ -182,7 +182,7 @@ fn words_of_other_databases_lead_to_the_right_command() {
 }
 
 #[test]
-fn blanks_line_ends_and_empty_variables_do_no_harm() {
+fn whitespace_and_empty_variables_are_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
     let variables = [
@@ -274,7 +274,7 @@ fn completions_are_printed_for_shells() {
 }
 
 #[test]
-fn options_are_shown_and_taken_only_where_they_work() {
+fn options_are_listed_and_accepted_only_where_they_apply() {
     let folder = tempfile::tempdir().unwrap();
     let of_kv = [
         "--level",
@@ -325,7 +325,7 @@ fn options_are_shown_and_taken_only_where_they_work() {
 }
 
 #[test]
-fn only_a_build_with_mutants_knows_the_variable_that_breaks_a_rule() {
+fn only_a_build_with_mutants_reads_the_mutant_variable() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
     command.env_clear().env("HANSA_MUTANT", "NoSuchRule");
@@ -341,7 +341,7 @@ fn only_a_build_with_mutants_knows_the_variable_that_breaks_a_rule() {
 }
 
 #[test]
-fn a_context_says_whom_to_ask_until_the_command_does() {
+fn a_context_supplies_endpoints_unless_the_command_overrides_them() {
     let folder = tempfile::tempdir().unwrap();
     let asked = |arguments: &[&str], endpoints: Option<&str>| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hansa"));
@@ -367,7 +367,7 @@ fn a_context_says_whom_to_ask_until_the_command_does() {
         listed.contains("*\ttest\teu\teu=http://127.0.0.1:1\n"),
         "{listed}"
     );
-    // Nobody answers at any of them: the error names whom it asked.
+    // None of the endpoints responds, so the output shows which endpoint was used.
     let status = |more: &[&str], endpoints| asked(&[&["status"], more].concat(), endpoints);
     assert!(status(&[], None).contains("127.0.0.1:1\t"));
     assert!(status(&[], Some("127.0.0.1:3")).contains("127.0.0.1:3\t"));
@@ -385,7 +385,7 @@ fn a_context_says_whom_to_ask_until_the_command_does() {
 }
 
 #[test]
-fn a_supervisor_hears_when_a_node_serves_and_stops() {
+fn a_node_notifies_its_supervisor_when_it_is_ready_and_when_it_stops() {
     let folder = tempfile::tempdir().unwrap();
     let topology = "cluster_id = \"alone\"\nepoch = 1\n[[regions]]\nname = \"here\"\n\
                     nodes = [{ name = \"only\", peer_address = \"a:1\", client_address = \"a:2\" }]\n";

@@ -18,7 +18,7 @@ const THREE: Shape = Shape {
     ],
 };
 
-/// Runs a command until it prints this: what other regions wrote takes its time.
+/// Repeats a command until it prints `wanted`, because writes from other regions take time to arrive.
 fn shows(cluster: &Cluster, arguments: &[&str], wanted: &str) {
     let begun = Instant::now();
     loop {
@@ -38,7 +38,7 @@ fn shows(cluster: &Cluster, arguments: &[&str], wanted: &str) {
 }
 
 #[test]
-fn concurrent_values_stay_until_who_has_read_them_writes() {
+fn siblings_remain_until_a_client_that_has_read_them_writes() {
     let cluster = Cluster::start(THREE);
     let get = ["kv", "get", "drafts", "letter"];
     cluster.ok(&["kv", "put", "drafts", "letter", "first"]);
@@ -54,7 +54,7 @@ fn concurrent_values_stay_until_who_has_read_them_writes() {
     let conflicts = cluster.json(&["kv", "scan", "drafts", "--conflicts"]);
     assert_eq!(conflicts["key"], "letter");
 
-    // As the message says.
+    // Follow the advice in the message.
     let several = cluster.hansa(&get);
     let hint = err(&several);
     let words: Vec<&str> = hint.split_whitespace().collect();
@@ -68,7 +68,7 @@ fn concurrent_values_stay_until_who_has_read_them_writes() {
         "ours",
     );
 
-    // What a write answers is no context: its client has not read what stands beside its value.
+    // A write's etag is not a valid context, because the writer has not read the value's siblings.
     let written = cluster.json(&["kv", "put", "drafts", "letter", "more"]);
     let etag = written["etag"].as_str().unwrap();
     let refused = cluster.hansa(&["kv", "put", "drafts", "letter", "x", "--context", etag]);
@@ -175,7 +175,7 @@ fn the_fields_of_a_map_have_types_of_their_own() {
     refused("put tickets monday 5", "`kv incr` and `get`");
     refused("get users ada", "a `--field`");
 
-    // What is exported comes back, each field with its type.
+    // An export can be imported again, and each field keeps its type.
     let lines = kv("export users");
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.jsonl");
@@ -204,7 +204,7 @@ fn the_fields_of_a_map_have_types_of_their_own() {
 #[test]
 fn a_quota_is_never_overdrawn() {
     let cluster = Cluster::start(THREE);
-    // What no writes make again is not exported as if they did.
+    // An export fails for a type that cannot be recreated from writes.
     let refused = cluster.hansa(&["kv", "export", "tickets", "visitors"]);
     assert_eq!((code(&refused), refused.stdout.len()), (2, 0));
     assert!(err(&refused).contains("an estimate"), "{}", err(&refused));

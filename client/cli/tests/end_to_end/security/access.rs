@@ -1,4 +1,4 @@
-//! Users, roles and tokens, on good and on bad days.
+//! Users, roles and tokens, in normal operation and during failures.
 
 use std::time::Duration;
 use std::{fs, thread};
@@ -35,7 +35,7 @@ fn client(bank: &Bank, runtime: &Runtime, token: &str) -> Client {
 }
 
 #[test]
-fn a_user_may_do_what_is_granted_and_nothing_beside_it() {
+fn a_user_has_exactly_the_granted_permissions() {
     let bank = Bank::secured();
     bank.ok("kv put profiles eu x --user shop @de");
     bank.apply(RULES);
@@ -129,7 +129,7 @@ fn a_user_may_do_what_is_granted_and_nothing_beside_it() {
 }
 
 #[test]
-fn a_request_that_names_no_level_needs_the_one_at_which_it_is_served() {
+fn a_request_without_a_level_needs_permission_for_its_effective_level() {
     let mut bank = Bank::planned("bank", "off");
     let topology = bank
         .read("topology.toml")
@@ -142,7 +142,7 @@ fn a_request_that_names_no_level_needs_the_one_at_which_it_is_served() {
     );
     bank.ends("kv get accounts ada giro @de", 1, "");
     let token = bank.token("shop");
-    // A bundle is written strongly, whatever the default is.
+    // Writes to a bundle are always strong, regardless of the default level.
     for write in [
         "put accounts ada 1 --sort giro",
         "delete accounts ada giro",
@@ -185,7 +185,7 @@ fn access_can_be_changed_and_revoked_after_a_granted_keyspace_is_dropped() {
 }
 
 #[test]
-fn what_was_stolen_ends_also_on_a_connection_that_stands() {
+fn revoked_credentials_are_rejected_even_on_open_connections() {
     let (bank, runtime) = (Bank::secured(), Runtime::new().unwrap());
     bank.apply(RULES);
     let made = bank.json("access token", "access token shop");
@@ -229,7 +229,7 @@ fn what_was_stolen_ends_also_on_a_connection_that_stands() {
 }
 
 #[test]
-fn a_region_that_is_alone_goes_by_the_rules_that_it_knows() {
+fn an_isolated_region_enforces_its_last_known_rules() {
     let mut bank = Bank::secured();
     let rules = format!("{RULES}users.teller = {{ roles = [\"shop\"], offline = \"5s\" }}");
     bank.apply(&rules);
@@ -253,12 +253,12 @@ fn a_region_that_is_alone_goes_by_the_rules_that_it_knows() {
     bank.ends("kv get profiles us/2 --user shop @us", 3, "ACCESS_DENIED");
     bank.start(DE);
     bank.until("kv get profiles eu/2 --user shop @us", 3, "ACCESS_DENIED");
-    // A region that is away keeps nobody else from confirming the rules.
+    // The remaining regions can confirm the rules while one region is down.
     bank.kill(US);
     bank.start(FR);
     bank.until(&format!("{teller} @de"), 0, "");
 
-    // A node on an empty disk does not take the want of rules for none.
+    // A node with an empty disk does not assume that the cluster has no rules.
     bank.start_all();
     for node in [DE, FR, US] {
         bank.kill(node);
@@ -271,7 +271,7 @@ fn a_region_that_is_alone_goes_by_the_rules_that_it_knows() {
 }
 
 #[test]
-fn admins_at_once_undo_nothing_of_each_other() {
+fn concurrent_access_changes_do_not_overwrite_each_other() {
     let bank = Bank::secured();
     bank.apply(RULES);
     let tokens = thread::scope(|threads| {
@@ -292,7 +292,7 @@ fn admins_at_once_undo_nothing_of_each_other() {
 }
 
 #[test]
-fn above_its_rate_a_user_is_told_how_long_to_wait_and_the_sdk_does() {
+fn a_rate_limited_user_gets_a_retry_delay_that_the_sdk_honors() {
     let (bank, runtime) = (Bank::secured(), Runtime::new().unwrap());
     bank.apply(&format!("{RULES}users.shop.rate = 5"));
     let token = bank.token("shop");
@@ -341,7 +341,7 @@ fn the_first_rules_need_every_node_and_lock_nobody_out() {
     bank.apply(rules);
     bank.ends("kv get profiles a", 3, "UNAUTHENTICATED");
 
-    // On an empty disk, and without a majority to ask, a node takes its one peer's word that there are rules.
+    // A node with an empty disk and no majority trusts its only peer's report that rules exist.
     bank.kill(FR);
     bank.kill(US);
     fs::remove_dir_all(bank.path("us")).unwrap();
@@ -384,7 +384,7 @@ fn last_administrator_token_can_be_revoked_and_a_certificate_restores_access() {
 }
 
 #[test]
-fn a_new_authority_takes_three_steps_of_which_neighbours_believe_each_other() {
+fn ca_replacement_takes_three_steps_and_adjacent_steps_trust_each_other() {
     let mut bank = Bank::secured();
     for step in 1..=3 {
         let before = bank.path(&format!("before-{step}"));
@@ -410,7 +410,7 @@ fn a_new_authority_takes_three_steps_of_which_neighbours_believe_each_other() {
 }
 
 #[test]
-fn a_node_that_never_answered_an_admin_is_not_taken_to_have_the_change() {
+fn a_node_that_never_responded_does_not_count_as_confirming_a_change() {
     let bank = Bank::secured();
     bank.apply("roles.admin = [{ may = [\"access\"], from = [\"de\", \"us\"] }, { may = [\"status\"] }]\nusers.shop.roles = [\"admin\"]");
     bank.ends("access token shop --user shop @de", 6, "fr: ACCESS_DENIED");

@@ -39,7 +39,7 @@ fn startup_waits_for_an_unavailable_key_provider() {
 }
 
 #[test]
-fn a_wrong_key_is_a_clean_refusal_and_a_lost_one_costs_a_refill() {
+fn a_wrong_key_is_rejected_cleanly_and_a_lost_key_requires_a_refill() {
     let mut bank = Bank::plain("bank");
     bank.ok(&format!("kv put profiles ada {CANARY} --level strong @de"));
     fs::rename(bank.path("de.key"), bank.path("kept.key")).unwrap();
@@ -63,7 +63,7 @@ fn a_wrong_key_is_a_clean_refusal_and_a_lost_one_costs_a_refill() {
 }
 
 #[test]
-fn a_store_is_encrypted_rotated_and_made_plain_again_while_it_serves() {
+fn a_store_is_encrypted_rotated_and_decrypted_while_it_serves() {
     let mut bank = Bank::plain("bank");
     bank.ok(&format!("kv put profiles ada {CANARY} --level strong @us"));
     bank.write(
@@ -104,7 +104,7 @@ fn a_store_is_encrypted_rotated_and_made_plain_again_while_it_serves() {
 }
 
 #[test]
-fn an_encrypted_backup_shows_nothing_and_is_restored_with_its_key() {
+fn an_encrypted_backup_has_no_plaintext_and_is_restored_with_its_key() {
     let (bank, new) = (Bank::plain("old"), Bank::plain("new"));
     bank.ok(&format!(
         "kv put profiles de/{CANARY} {CANARY} --ack-regions 1"
@@ -129,7 +129,7 @@ fn an_encrypted_backup_shows_nothing_and_is_restored_with_its_key() {
 }
 
 #[test]
-fn a_provider_that_hangs_holds_up_a_rotation_and_no_data() {
+fn a_hanging_key_provider_blocks_rotation_but_not_data_requests() {
     let mut bank = Bank::planned("bank", "off");
     let vault = "#!/bin/sh\nwhile [ -e hang ]; do : >asked; sleep 0.1; done\ncase $1 in wrap) base64 ;; unwrap) base64 -d ;; esac\n";
     bank.write("vault", vault);

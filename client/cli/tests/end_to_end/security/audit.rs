@@ -1,11 +1,11 @@
-//! Who did what, and who would hide it.
+//! The audit log records each user's actions, and tampering with it is detected.
 
 use std::fs;
 
 use super::bank::{Bank, DE, FR};
 
 #[test]
-fn the_log_tells_who_did_what_and_shows_who_changes_it() {
+fn audit_log_records_user_actions_and_reveals_tampering() {
     let mut bank = Bank::secured();
     bank.write("access.toml", "");
     bank.ok("access apply access.toml --yes @de");
@@ -28,7 +28,7 @@ fn the_log_tells_who_did_what_and_shows_who_changes_it() {
             "{told}: {all}"
         );
     }
-    // A neighbour hears where a log ends when their link stands, and writes it down when it stops at the latest.
+    // A peer learns the end of this node's log when they connect, and records it at shutdown at the latest.
     bank.start(DE);
     bank.ok("audit read @de");
     bank.stop(FR);
@@ -50,7 +50,7 @@ fn the_log_tells_who_did_what_and_shows_who_changes_it() {
 
     fs::remove_dir_all(bank.path("de")).unwrap();
     bank.start(DE);
-    // The node before it does not answer.
+    // The first endpoint does not respond.
     let both = format!(
         "HANSA_ENDPOINTS={},{}",
         bank.endpoint(FR),
@@ -63,7 +63,7 @@ fn the_log_tells_who_did_what_and_shows_who_changes_it() {
 }
 
 #[test]
-fn a_full_audit_disk_stops_operators_and_no_data() {
+fn a_full_audit_disk_blocks_admin_commands_but_not_data_requests() {
     let bank = Bank::secured();
     let newest = bank.path("de/audit/999999.log");
     std::os::unix::fs::symlink("/dev/full", &newest).unwrap();

@@ -1,4 +1,5 @@
-//! Three regions with a node each, as processes in a folder: `de` and `fr` are at home, `us` is abroad.
+//! A test cluster of three regions with one node process each. Restricted data may be stored in the *home regions* `de` and `fr`,
+//! but not in `us`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-/// Of regions and of their nodes.
+/// The names of the regions, which are also the names of their nodes.
 pub(crate) const NAMES: [&str; 3] = ["de", "fr", "us"];
 pub(crate) const DE: usize = 0;
 pub(crate) const FR: usize = 1;
@@ -35,20 +36,20 @@ const KEYSPACES: &str = r#"keyspaces = [
   { name = "audiences", type = "set", shards = 2 },
 ]"#;
 
-/// Runs until it is dropped. The nodes at home encrypt their stores.
+/// The cluster runs until this is dropped. The nodes in the home regions encrypt their stores.
 pub(crate) struct Bank {
     dir: TempDir,
-    /// A loopback address of its own, so that its ports are free, also for a restart.
+    /// The cluster's own loopback address, so that its ports are free even after a restart.
     host: String,
     nodes: [Option<Child>; 3],
     /// Nodes that were started later, by name.
     joined: BTreeMap<String, Child>,
-    /// All that was sent to `us` by peers and clients, and by it to its collector of traces.
+    /// All bytes that peers and clients sent to `us`, and that `us` sent to its trace collector.
     pub(crate) sent_abroad: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Bank {
-    /// With certificates, also of the users `shop` and `auditor`.
+    /// Starts a cluster with certificates, including those of the users `shop` and `auditor`.
     pub(crate) fn secured() -> Bank {
         let mut bank = Bank::planned("bank", "certs");
         bank.ok("certs create certs");
@@ -58,14 +59,14 @@ impl Bank {
         bank
     }
 
-    /// Without, so that packets can be read.
+    /// Starts a cluster without certificates, so that its traffic can be inspected.
     pub(crate) fn plain(id: &str) -> Bank {
         let mut bank = Bank::planned(id, "off");
         bank.start_all();
         bank
     }
 
-    /// With its files written, and no node started.
+    /// Writes the cluster's files without starting a node.
     pub(crate) fn planned(id: &str, certs: &str) -> Bank {
         let [a, b, c] = [(); 3].map(|()| rand::random_range(2..250));
         let bank = Bank {
@@ -102,7 +103,7 @@ impl Bank {
         bank
     }
 
-    /// Keeps what connections bring until they pause, and answers nothing.
+    /// Records the bytes of each connection until it pauses, and never replies.
     fn collect(&self, port: u16) {
         let (listener, kept) = (
             TcpListener::bind((&*self.host, port)).unwrap(),
@@ -120,7 +121,7 @@ impl Bank {
         });
     }
 
-    /// Hands connections on to another port, and keeps what they bring.
+    /// Forwards connections to another port, and records the incoming bytes.
     fn tap(&self, from: u16, to: u16) {
         let listener = TcpListener::bind((&*self.host, from)).unwrap();
         let (host, kept) = (self.host.clone(), Arc::clone(&self.sent_abroad));
@@ -165,7 +166,7 @@ impl Bank {
         command
     }
 
-    /// Returns when the node answers.
+    /// Starts a node, and waits until it responds.
     pub(crate) fn start(&mut self, node: usize) {
         self.spawn(node);
         self.until(&format!("status @{}", NAMES[node]), 0, "");
@@ -195,12 +196,12 @@ impl Bank {
             .unwrap()
     }
 
-    /// Starts a further node on an empty disk, with the topology `next.toml`, at the ports of this number.
+    /// Starts an additional node with an empty disk and the topology `next.toml`. `number` selects its ports.
     pub(crate) fn join(&mut self, name: &str, number: usize) {
         self.join_with(name, number, &["--join", "--node", name]);
     }
 
-    /// The same with these flags.
+    /// Like [`Bank::join`], with these flags.
     pub(crate) fn join_with(&mut self, name: &str, number: usize, flags: &[&str]) {
         self.kill_joined(name);
         let _there_was_none = fs::remove_dir_all(self.path(name));
@@ -221,7 +222,7 @@ impl Bank {
         self.restart_joined(name, flags);
     }
 
-    /// Starts a further node on the disk that it has.
+    /// Restarts an additional node with its existing data.
     pub(crate) fn restart_joined(&mut self, name: &str, flags: &[&str]) {
         self.kill_joined(name);
         let child = self.serve(name, flags);
@@ -235,7 +236,7 @@ impl Bank {
         }
     }
 
-    /// Starts those that do not run, and returns when all vote and reach each other.
+    /// Starts the nodes that are not running, and waits until all nodes vote and reach each other.
     pub(crate) fn start_all(&mut self) {
         for node in [DE, FR, US] {
             if self.nodes[node].is_none() {
@@ -246,7 +247,7 @@ impl Bank {
     }
 
     pub(crate) fn stop(&mut self, node: usize) {
-        // Waiting closes its standard input first, which tells it to stop.
+        // Waiting closes the node's standard input first, which makes it stop.
         assert!(self.nodes[node].take().unwrap().wait().unwrap().success());
     }
 
@@ -257,7 +258,7 @@ impl Bank {
         }
     }
 
-    /// Exit code and all output of a command line. `HANSA_X=y` sets a variable, `@de` asks that node alone.
+    /// Runs a command line, and returns its exit code and all output. `HANSA_X=y` sets a variable, and `@de` selects only that node.
     pub(crate) fn run(&self, line: &str) -> (i32, String) {
         let output = self.command(line).output().unwrap();
         (
@@ -266,7 +267,7 @@ impl Bank {
         )
     }
 
-    /// The same, not yet started.
+    /// Builds the command for [`Bank::run`] without starting it.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = self.hansa();
         command.env(
@@ -299,7 +300,7 @@ impl Bank {
         command
     }
 
-    /// A command ends with this code, and says that.
+    /// Asserts that a command exits with `code` and that its output contains `says`.
     #[track_caller]
     pub(crate) fn ends(&self, line: &str, code: i32, says: &str) -> String {
         let (ended, said) = self.run(line);
@@ -315,7 +316,7 @@ impl Bank {
         self.ends(line, 0, "")
     }
 
-    /// Repeats a command until it does so.
+    /// Repeats a command until it exits with `code` and its output contains `says`.
     #[track_caller]
     pub(crate) fn until(&self, line: &str, code: i32, says: &str) {
         wait_until(|| {
@@ -327,7 +328,7 @@ impl Bank {
         });
     }
 
-    /// What a command prints as JSON, which is as the schema's definition of this name says.
+    /// Returns a command's JSON output, after checking it against the schema definition with this name.
     #[track_caller]
     pub(crate) fn json(&self, definition: &str, line: &str) -> Json {
         let shown = serde_json::from_str(&self.ok(&format!("{line} -o json"))).unwrap();
@@ -346,7 +347,7 @@ impl Bank {
         self.ok(&format!("access token {user}")).trim().to_owned()
     }
 
-    /// The whole answer to a request over HTTP.
+    /// Sends an HTTP request, and returns the whole response.
     pub(crate) fn http(&self, node: usize, asked: &str, token: Option<&str>, body: &str) -> String {
         let mut stream = TcpStream::connect(format!("{}:1730{node}", self.host)).unwrap();
         let token = token
@@ -387,7 +388,8 @@ fn pump(mut from: TcpStream, mut to: TcpStream, kept: Arc<Mutex<Vec<u8>>>) {
     });
 }
 
-/// All that a file or a folder holds, as far as it is text. Journals are made long ahead, with nothing behind their first megabytes.
+/// The contents of a file or directory as lossy UTF-8. Reads only the first 4 MiB of each file, because journals are preallocated
+/// and empty after that.
 pub(crate) fn contents(path: &Path) -> String {
     if path.is_dir() {
         return fs::read_dir(path)
@@ -404,7 +406,7 @@ pub(crate) fn contents(path: &Path) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Looks until something is so that no event tells of; the test fails with what was seen last.
+/// Polls until `look` succeeds. On a timeout, the test fails with the last error.
 #[track_caller]
 pub(crate) fn wait_until(look: impl Fn() -> Result<(), String>) {
     let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! Changes pass the same rights, borders and keys as rows.
+//! Change streams follow the same access, residency and encryption rules as rows.
 
 use std::io;
 use std::process::{Child, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use super::bank::{Bank, DE, wait_until};
 
 #[test]
-fn changes_stay_at_home_and_end_with_their_subject() {
+fn changes_respect_residency_and_erasure() {
     let bank = Bank::plain("changes");
     bank.ok("kv put profiles de/ada Bonn @de");
     bank.ok("kv put profiles us/bob Reno @de");
@@ -49,7 +49,7 @@ fn changes_stay_at_home_and_end_with_their_subject() {
 }
 
 #[test]
-fn a_right_that_ends_while_a_call_waits_lets_nothing_through() {
+fn a_waiting_call_returns_no_changes_after_its_permission_is_revoked() {
     let bank = Bank::secured();
     let rules = |may: &str| {
         format!(
@@ -78,7 +78,7 @@ fn a_right_that_ends_while_a_call_waits_lets_nothing_through() {
     assert_eq!((follows.0.wait().unwrap().code(), &*told), (Some(3), ""));
 }
 
-/// A command that ends with its test.
+/// A child process that is killed when the test ends.
 struct Ended(Child);
 
 impl Drop for Ended {

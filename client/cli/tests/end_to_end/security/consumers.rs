@@ -1,4 +1,4 @@
-//! Named consumers and overlaps go by rights, borders and keys; and a consumer goes on where a region is killed.
+//! Named consumers and set overlaps follow the access, residency and encryption rules. A consumer also survives the loss of a region.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn pull(bank: &Bank, node: usize, keyspace: &str) -> Json {
 }
 
 #[test]
-fn another_region_goes_on_with_what_a_killed_one_had_handed_out() {
+fn another_region_takes_over_the_deliveries_of_a_killed_region() {
     let mut bank = Bank::plain("takeover");
     bank.until("consumer create mails letters", 0, "created");
     bank.ok("kv put letters ada Lyon --ack-regions 2 @de");
@@ -38,7 +38,7 @@ fn another_region_goes_on_with_what_a_killed_one_had_handed_out() {
 }
 
 #[test]
-fn a_consumer_keeps_rows_at_home_and_its_dead_letters_under_their_subjects_keys() {
+fn a_consumer_respects_residency_and_encrypts_dead_letters_with_subject_keys() {
     let bank = Bank::plain("letters");
     bank.until("consumer create home profiles-de @de", 0, "created");
     for (line, says) in [
@@ -85,7 +85,7 @@ fn a_consumer_keeps_rows_at_home_and_its_dead_letters_under_their_subjects_keys(
 }
 
 #[test]
-fn a_partner_learns_large_overlaps_and_a_worker_changes_no_consumer() {
+fn a_partner_sees_only_large_overlaps_and_a_worker_cannot_change_consumers() {
     let bank = Bank::secured();
     let row = |key, n| json!({"keyspace": "audiences", "key": key, "op": "add", "element": format!("user {n}")});
     let sets = [

@@ -1,4 +1,4 @@
-//! Values under their subjects' keys, and their end.
+//! Values that are encrypted with per-subject keys, and their erasure.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::bank::{Bank, DE, FR, US, contents};
 
 #[test]
-fn an_erased_subject_stays_unreadable_whatever_is_restored() {
+fn an_erased_subject_stays_unreadable_after_any_restore() {
     let bank = Bank::plain("old");
     for subject in ["ada", "eve"] {
         bank.ok(&format!("kv put patients {subject} Lyon @de"));
@@ -59,7 +59,7 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
     );
     bank.ok("backup restore before");
     bank.ends("kv get patients ada --level strong", 1, "");
-    // Who comes back has another key.
+    // A subject that is written again gets a new key.
     bank.ok("kv put patients ada Bonn --level strong @fr");
     bank.ends("kv get patients ada --level strong @de", 0, "Bonn");
     // The restored registers of the erased subject are stored, but a range neither lists nor counts them.
@@ -109,7 +109,7 @@ fn an_erased_subject_stays_unreadable_whatever_is_restored() {
 }
 
 #[test]
-fn a_home_that_is_alone_serves_the_subjects_that_it_knows() {
+fn an_isolated_home_region_serves_the_subjects_that_it_knows() {
     let mut bank = Bank::plain("bank");
     bank.ok("kv put patients ada Lyon --ack-regions 2 @de");
     bank.ends("kv get patients ada @fr", 0, "Lyon");
@@ -122,7 +122,7 @@ fn a_home_that_is_alone_serves_the_subjects_that_it_knows() {
     bank.start(FR);
     bank.until("kv put patients ada Rome @fr", 0, "");
     bank.start_all();
-    // The value that lost is shown as it was written, at home, and until it is erased.
+    // The overwritten value is readable only in the home regions, and only until the subject is erased.
     bank.until("conflicts list patients @de", 0, "ada");
     let lost = |node| bank.http(node, "POST /v1/admin/conflicts", None, r#"{"values":true}"#);
     assert!((lost(DE) + &lost(FR)).contains("Oslo"), "{}", lost(DE));
@@ -132,10 +132,10 @@ fn a_home_that_is_alone_serves_the_subjects_that_it_knows() {
 }
 
 #[test]
-fn a_receipt_is_not_complete_before_every_home_has_confirmed() {
+fn a_receipt_is_incomplete_until_every_home_region_has_confirmed() {
     let bank = Bank::secured();
     bank.ok("kv put patients ada Lyon");
-    // A node that can not write its audit log votes, and confirms nothing.
+    // A node that cannot write its audit log still votes, but does not confirm an erasure.
     fs::rename(bank.path("fr/audit"), bank.path("aside")).unwrap();
     bank.write("fr/audit", "");
     let receipt = bank.ends("erase people ada -o jsonl", 6, r#""complete":false"#);
@@ -147,7 +147,7 @@ fn a_receipt_is_not_complete_before_every_home_has_confirmed() {
 }
 
 #[test]
-fn a_restore_takes_keys_from_the_right_cluster_and_replaces_none() {
+fn a_restore_copies_keys_from_the_right_cluster_and_never_overwrites_a_key() {
     let (mut bank, new) = (Bank::plain("bank"), Bank::plain("new"));
     new.ok("kv put patients ada Bonn --level strong @de");
     bank.ok("kv put patients ada Lyon --level strong @de");
@@ -187,6 +187,6 @@ fn a_restore_takes_keys_from_the_right_cluster_and_replaces_none() {
     );
     new.ok(&restore("rescued", &old));
     new.ends("kv get patients eve --level strong @de", 0, "Oslo");
-    // The other cluster's erasure has not taken this one's key.
+    // The erasure in the other cluster has not destroyed this cluster's key.
     new.until("kv get drafts ada @fr", 0, "kept");
 }

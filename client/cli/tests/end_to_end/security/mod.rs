@@ -1,4 +1,4 @@
-//! Rights, residency, encryption, erasure and the audit log, as an operator meets them: real processes, and the binary.
+//! Access control, residency, encryption, erasure and the audit log, tested through the binary with real node processes.
 
 mod access;
 mod at_rest;

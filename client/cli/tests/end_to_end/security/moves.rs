@@ -1,4 +1,4 @@
-//! Nodes and regions come and go while the cluster serves.
+//! Adding and removing nodes and regions while the cluster serves requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -9,7 +9,7 @@ use hansa_client::{Admin, Certs, Client, Consistency};
 
 use super::bank::{Bank, DE, FR, US, wait_until};
 
-/// Writes `next.toml`: a topology with one more node, which has the ports of this number.
+/// Writes `next.toml`, a topology with one more node. `number` selects the node's ports.
 fn with_node(bank: &Bank, file: &str, region: &str, name: &str, number: usize) {
     let client = bank.endpoint(number);
     let peer = client.replace(":1710", ":1720");
@@ -24,7 +24,7 @@ fn with_node(bank: &Bank, file: &str, region: &str, name: &str, number: usize) {
     bank.write("next.toml", &next);
 }
 
-/// Runs a command that ends well while strong increments go on; returns how many there were. None may fail.
+/// Runs a command during continuous strong increments, and returns their number. The command and all increments must succeed.
 fn under_load(bank: &Bank, counter: &str, line: &str) -> u64 {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -44,7 +44,7 @@ fn under_load(bank: &Bank, counter: &str, line: &str) -> u64 {
 }
 
 #[test]
-fn a_node_takes_the_place_of_another_under_load() {
+fn a_node_is_replaced_under_load() {
     let mut bank = Bank::secured();
     bank.ok("kv put profiles de/ada home --level strong @fr");
     bank.ok("kv put patients ada/1 sealed --level strong @fr");
@@ -76,7 +76,7 @@ fn a_node_takes_the_place_of_another_under_load() {
     bank.ends("topology status", 0, "epoch 3: no data is moving");
     bank.until("kv get stock apples @fr HANSA_TIMEOUT=1s", 3, "removed");
 
-    // What is left of `fr` and one other region are a majority, also after a restart.
+    // The remaining node of `fr` and one other region form a majority, even after a restart.
     bank.stop(FR);
     bank.stop(US);
     bank.stop(DE);
@@ -125,7 +125,7 @@ fn user_region_is_enforced_after_a_node_starts_without_its_configuration_file() 
 }
 
 #[test]
-fn a_removed_node_whose_name_is_added_again_is_not_dialled_without_end() {
+fn a_removed_node_whose_name_is_reused_is_not_dialled_forever() {
     let mut bank = Bank::plain("again");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     with_node(&bank, &bank.read("topology.toml"), "fr", "fr-2", 5);
@@ -150,7 +150,7 @@ fn a_removed_node_whose_name_is_added_again_is_not_dialled_without_end() {
 }
 
 #[test]
-fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
+fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
     let mut bank = Bank::plain("regions");
     bank.ok("kv put profiles ada before --level strong");
     with_node(&bank, &bank.read("topology.toml"), "ap", "ap", 5);
@@ -188,7 +188,7 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
         0,
         "before",
     );
-    // On an empty disk under its name a node needs no command.
+    // A node that restarts with an empty disk under the same name rejoins automatically.
     bank.join("ap", 5);
     bank.until(
         &format!("kv put profiles ada again --level strong {at_new}"),
@@ -203,7 +203,7 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
     bank.until("admin evict-region us @de", 3, "has left the cluster");
     bank.kill_joined("ap");
     bank.until("kv get profiles ada --level strong @de", 0, "again");
-    // It was not dead, and is told.
+    // The removed region was not dead. When it returns, it learns of its removal.
     bank.spawn(US);
     bank.until(
         "kv get profiles ada --level eventual @us HANSA_TIMEOUT=1s",
@@ -213,10 +213,10 @@ fn a_region_is_added_taken_back_and_added_and_a_dead_one_given_up() {
 }
 
 #[test]
-fn who_waits_for_a_change_that_another_takes_back_is_told_so() {
+fn a_waiting_apply_reports_that_its_change_was_rolled_back() {
     let bank = Bank::plain("operators");
     bank.until("topology apply topology.toml", 0, "nothing to change");
-    // After exit code 0 the old node would be stopped for good. The new one is not started, so that the move waits.
+    // After exit code 0, an operator would stop the old node permanently. The new node is not started, so the rebalancing waits.
     with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     thread::scope(|scope| {
         let replace = "topology apply next.toml --set nodes.us=none --wait 1m";
@@ -229,7 +229,7 @@ fn who_waits_for_a_change_that_another_takes_back_is_told_so() {
 }
 
 #[test]
-fn a_change_under_a_condition_may_be_repeated_until_another_follows() {
+fn a_conditional_change_can_be_repeated_until_the_next_change() {
     let bank = Bank::plain("repeated");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     let change = "topology apply --set keyspaces.profiles.ttl=1h --if-epoch 1 --wait 1m";
@@ -241,7 +241,7 @@ fn a_change_under_a_condition_may_be_repeated_until_another_follows() {
 }
 
 #[test]
-fn a_change_that_waits_for_nodes_to_join_says_so() {
+fn apply_reports_that_it_is_waiting_for_nodes_to_join() {
     let bank = Bank::plain("lacking");
     let grow = "topology apply --set regions.us.nodes=2 --wait 2s";
     bank.ends(grow, 3, "waiting for nodes to join: ");
@@ -271,7 +271,7 @@ fn check_does_not_count_a_node_that_has_not_joined_yet() {
 }
 
 #[test]
-fn a_node_whose_copy_of_the_configuration_is_damaged_is_told_a_way_out_that_works() {
+fn the_suggested_fix_for_a_damaged_configuration_copy_works() {
     let mut bank = Bank::plain("copy");
     with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     bank.join("us-2", 5);
@@ -321,9 +321,9 @@ fn readers_advance_in_a_region_that_has_gained_a_node() {
 }
 
 #[test]
-fn nothing_is_made_to_need_an_evicted_region() {
+fn no_keyspace_may_depend_on_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
-    // Asked at `de`: of a first version that `us` decides just before its end, the others may not hear until it is back.
+    // Send this to `de`. If `us` decided the first version just before it is killed, the others might not learn of it until `us` returns.
     bank.until(
         "topology apply --set keyspaces.home.type=set --set keyspaces.home.regions=us @de",
         0,
@@ -344,7 +344,7 @@ fn nothing_is_made_to_need_an_evicted_region() {
 }
 
 #[test]
-fn a_region_grows_while_another_is_away_which_then_catches_up() {
+fn a_region_that_was_down_while_another_grew_catches_up() {
     let mut bank = Bank::plain("absent");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     bank.ok("kv put profiles ada away --level session --session s @us");
@@ -386,7 +386,7 @@ fn a_region_grows_while_another_is_away_which_then_catches_up() {
 }
 
 #[test]
-fn one_replica_becomes_three_and_one_of_those_another_under_load() {
+fn replicas_are_added_and_replaced_under_load() {
     const SOLD: &str = "@fr sales sold";
     let mut bank = Bank::plain("replicas");
     let sales =
@@ -417,7 +417,7 @@ fn one_replica_becomes_three_and_one_of_those_another_under_load() {
         "topology apply next.toml --set nodes.de=none --wait 1m",
     );
 
-    // Two of the three that are left are enough, and have everything.
+    // Two of the three remaining replicas form a quorum, and have all the data.
     bank.kill(DE);
     bank.kill_joined("de-2");
     let at_new = format!("HANSA_ENDPOINTS={}", bank.endpoint(7));
@@ -430,7 +430,7 @@ fn one_replica_becomes_three_and_one_of_those_another_under_load() {
 }
 
 #[test]
-fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left() {
+fn a_client_with_discovery_survives_the_removal_of_its_only_endpoint() {
     let mut bank = Bank::plain("discovery");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let builder = Client::builder().region("fr").stay_in_region();
@@ -458,7 +458,7 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
     bank.ok("topology apply --set nodes.fr=none --set nodes.fr-2=none --wait 1m");
     until_it_knows(&["fr", "fr-3"]);
     bank.kill(FR);
-    // It may go out before the client knows that the node is dead, and only a strong write can be repeated at another.
+    // The write may be sent before the client knows that the node is dead, and only a strong write can be retried on another node.
     let put = client
         .put("profiles", "ada", "found")
         .level(Consistency::Strong);
@@ -467,7 +467,7 @@ fn a_client_that_discovers_goes_on_when_the_only_node_that_it_was_told_has_left(
 }
 
 #[test]
-fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
+fn a_node_joins_by_url_and_is_added_and_removed_by_node_count() {
     let mut bank = Bank::secured();
     let session = "--level session --session s";
     bank.ok(&format!("kv put profiles ada first {session}"));
@@ -485,7 +485,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
     );
     bank.ends(grow, 3, "it has 1, with 0 more waiting to join");
 
-    // Nobody but that node may say where it is.
+    // Only the joining node itself may announce its addresses.
     bank.apply("");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let certs = bank.path("certs");
@@ -524,7 +524,7 @@ fn a_node_joins_by_an_address_and_a_number_takes_it_and_lets_it_go() {
         "not in the topology yet; to add it, run: hansa {grow}"
     )));
 
-    // It comes back on an empty disk, and then without the node that it had asked.
+    // The node restarts with an empty disk, and then again while the node at its join URL is down.
     bank.join_with("us-2", 5, &flags);
     bank.until(&format!("status {at_new}"), 0, "voting");
     bank.stop(DE);
@@ -599,7 +599,7 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
         3,
         "read-only",
     );
-    // The witness makes the majority for what all vote on.
+    // The witness completes the majority for keyspaces in which all regions vote.
     bank.ok("kv put profiles ada there --level strong @us");
 
     bank.start(DE);
@@ -610,7 +610,7 @@ fn a_read_only_region_does_not_vote_and_a_witness_does_not_serve() {
 }
 
 #[test]
-fn a_read_only_region_is_backed_up_and_takes_a_restore() {
+fn a_read_only_region_supports_backup_and_restore() {
     let mut bank = Bank::plain("copies");
     bank.ok("kv incr stock apples 7 --level strong");
     bank.until(

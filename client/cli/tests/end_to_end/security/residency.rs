@@ -1,15 +1,15 @@
-//! What must stay at home is looked for abroad.
+//! Checks that restricted data never appears outside its home regions.
 
 use std::fs;
 
 use super::bank::{Bank, DE, FR, US, contents};
 
-/// In names and values that must not get abroad, and in one that does: else the search would prove nothing.
+/// `CANARY` marks data that must not leave the home regions. `DECOY` marks data that does, which proves that the search works.
 const CANARY: &str = "Qx7canaryZp2";
 const DECOY: &str = "Wk4decoyJ8v";
 
 #[test]
-fn a_canary_is_in_no_file_packet_log_metric_trace_or_backup_abroad() {
+fn restricted_data_never_appears_outside_its_home_regions() {
     let mut bank = Bank::plain("bank");
     let write = |bank: &Bank, level: &str| {
         for row in [&*format!("profiles de/{CANARY}{level}"), "patients ada"] {
@@ -62,7 +62,7 @@ fn a_canary_is_in_no_file_packet_log_metric_trace_or_backup_abroad() {
 }
 
 #[test]
-fn a_part_answers_at_home_and_to_who_is_there() {
+fn a_restricted_part_is_served_only_to_users_in_its_home_regions() {
     let bank = Bank::secured();
     for key in ["de/ada", "de/eve", "de", "us/bob"] {
         bank.ok(&format!("kv put profiles {key} x --level strong @de"));
@@ -98,7 +98,7 @@ fn a_part_answers_at_home_and_to_who_is_there() {
         "roles.all = [{ may = [\"read\", \"backup\", \"audit\"] }]\n\
          users.shop = { roles = [\"all\"], region = \"us\" }\nusers.anonymous.roles = [\"all\"]",
     );
-    // The node abroad is root, and abroad.
+    // The certificate of the node `us` has root's permissions, but is outside the home regions.
     for user in ["shop", "us"] {
         for asked in [
             "kv get profiles de/ada",
@@ -147,7 +147,7 @@ fn a_report_is_checked_without_the_cluster() {
 }
 
 #[test]
-fn what_is_rescued_keeps_its_restrictions() {
+fn recovered_keyspaces_keep_their_restrictions() {
     let mut bank = Bank::plain("bank");
     bank.kill(DE);
     bank.kill(FR);
@@ -168,7 +168,7 @@ fn what_is_rescued_keeps_its_restrictions() {
 }
 
 #[test]
-fn a_restore_takes_no_row_over_a_border_unasked() {
+fn a_restore_moves_restricted_rows_to_other_regions_only_on_request() {
     let bank = Bank::plain("bank");
     bank.ok("kv put profiles de/ada Bonn --level strong @de");
     bank.ok("backup create saved profiles @de");

@@ -1,6 +1,8 @@
-//! What the first version with encryption stored opens whole: data keys, records, subjects' values, access rules and a backup.
+//! Checks that everything stored by the first version with encryption is still readable: data keys, records, subjects' values,
+//! access rules and a backup.
 //!
-//! `stored.tar.gz` is what users have: never make it again to let this test pass. It was made with `HANSA_STORED_INTO` set to its path.
+//! `stored.tar.gz` represents users' existing data, so never regenerate it to make this test pass. It was generated with
+//! `HANSA_STORED_INTO` set to its path.
 
 use std::process::Command;
 
@@ -36,7 +38,7 @@ fn make(archive: &str) {
 }
 
 #[test]
-fn what_was_stored_under_keys_opens_whole() {
+fn encrypted_data_from_the_first_version_is_still_readable() {
     if let Ok(archive) = std::env::var("HANSA_STORED_INTO") {
         make(&archive);
     }

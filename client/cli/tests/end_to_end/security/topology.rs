@@ -1,11 +1,11 @@
-//! A topology with all protections, shown, edited and rolled out.
+//! Showing, editing and applying a topology that uses all data protections.
 
 use std::fs;
 
 use super::bank::{Bank, DE, FR, US, contents};
 
 #[test]
-fn nodes_do_with_a_file_what_its_plan_says() {
+fn plan_predicts_how_nodes_treat_a_topology_file() {
     let mut bank = Bank::planned("bank", "off");
     // Stored data depends even on the order in which a keyspace lists its regions.
     bank.write(
@@ -37,7 +37,7 @@ fn nodes_do_with_a_file_what_its_plan_says() {
     assert_eq!(plan(&bank, &shown), "nothing");
     bank.start_all();
 
-    // Files and restarts do it, too, as long as nothing was applied.
+    // Until the first `apply`, the topology can also be changed by editing the files and restarting the nodes.
     let more = format!("{shown}[[keyspaces]]\nname = \"carts\"\ntype = \"register\"\n");
     assert_eq!(plan(&bank, &more), "apply");
     bank.stop(DE);
@@ -63,13 +63,13 @@ fn nodes_do_with_a_file_what_its_plan_says() {
 
 const CARTS: &str = "--set keyspaces.carts.type=register --set keyspaces.carts.shards=2";
 
-/// Applies, as soon as all nodes have heard each other's formats.
+/// Applies a change, retrying until all nodes know each other's stored formats.
 fn apply(bank: &Bank, what: &str) {
     bank.until(&format!("topology apply {what} --wait 30s"), 0, "epoch");
 }
 
 #[test]
-fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks() {
+fn a_keyspace_that_is_added_online_survives_old_files_and_empty_disks() {
     let mut bank = Bank::secured();
     bank.ok("kv put profiles ada before --level strong");
     bank.stop(US);
@@ -89,7 +89,7 @@ fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks
     bank.ends("topology drift topology.toml", 1, "keyspaces.carts");
     bank.ends("audit read", 0, "apply_topology");
 
-    // A region that was away learns of it from the others.
+    // A region that was down learns of the change from the other regions.
     bank.kill(US);
     bank.until(
         "topology apply --set keyspaces.visits.type=counter",
@@ -100,7 +100,7 @@ fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks
     bank.start_all();
     bank.until("kv get visits all --level eventual @us", 0, "5");
 
-    // Without its copy a node knows of them from its store, and stores nothing else under their numbers.
+    // Without its copy of the configuration, a node finds the new keyspaces in its store, and does not reuse their numbers.
     let first = bank.read("topology.toml");
     bank.stop(US);
     fs::remove_file(bank.path("us/configuration")).unwrap();
@@ -111,7 +111,7 @@ fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks
     bank.start_all();
     bank.write("topology.toml", &first);
 
-    // An empty disk, and a file that has one of the new keyspaces in the place of the other.
+    // The node gets an empty disk, and a file that lists one of the new keyspaces at the position of the other.
     bank.stop(FR);
     fs::remove_dir_all(bank.path("fr")).unwrap();
     let visits = "keyspaces = [\n  { name = \"visits\", type = \"counter\" },";
@@ -128,7 +128,7 @@ fn a_keyspace_is_added_while_the_cluster_serves_and_outlasts_old_files_and_disks
 }
 
 #[test]
-fn what_a_running_cluster_does_not_do_is_refused_by_name_and_changes_nothing() {
+fn unsupported_online_changes_are_rejected_without_effect() {
     let bank = Bank::plain("refusing");
     apply(&bank, "--set keyspaces.profiles.ttl=1h");
     let before = bank.ok("topology show");
@@ -160,7 +160,7 @@ fn what_a_running_cluster_does_not_do_is_refused_by_name_and_changes_nothing() {
 }
 
 #[test]
-fn a_keyspace_that_is_added_as_restricted_stays_at_home() {
+fn a_new_restricted_keyspace_stays_in_its_home_regions() {
     let bank = Bank::plain("restricting");
     let at_home = "--set keyspaces.carts.regions=de,fr --set keyspaces.carts.residency=restricted";
     apply(&bank, &format!("{CARTS} {at_home}"));
@@ -185,7 +185,7 @@ fn peers_dial_a_node_at_its_new_address() {
 }
 
 #[test]
-fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() {
+fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
     const GET: &str = "kv get stock apples --level strong";
     let mut bank = Bank::plain("dropped");
     bank.ok("kv incr stock apples 7 --level strong");
@@ -237,7 +237,7 @@ fn a_dropped_keyspace_comes_back_until_it_is_purged_and_its_name_is_free_then() 
     bank.ends(GET, 0, "7");
     bank.ok("topology drift topology.toml");
 
-    // A node that was away hears of it, and one on an empty disk numbers the keyspaces behind it as all do.
+    // A node that was down learns of the purge. A node with an empty disk gives the later keyspaces the same numbers as the others.
     bank.stop(US);
     let purge = "keyspace drop stock --purge --no-wait";
     bank.ends(purge, 0, "- the data of keyspaces.stock");

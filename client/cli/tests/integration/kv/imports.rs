@@ -1,4 +1,4 @@
-//! `kv import`: what people have, in the order in which it stands there, and what is told when it ends early.
+//! `kv import`: input formats, write order, and the report after an import stops early.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -15,7 +15,7 @@ const EXPORTED: [&str; 2] = [
     r#"{"keyspace":"stock","key":"2","op":"incr","amount":5}"#,
 ];
 
-/// What a fresh cluster holds after this import.
+/// Imports a file into a new cluster, and returns the cluster's contents.
 fn imported(file: &[u8], more: &[&str]) -> String {
     let world = World::new();
     let import = world.fed(&[&["kv", "import", "-"], more].concat(), file);
@@ -48,7 +48,7 @@ fn json_is_imported_however_it_was_written() {
 }
 
 #[test]
-fn entries_of_an_array_are_told_by_their_place_in_it() {
+fn array_entries_are_reported_by_their_position() {
     let world = World::new();
     let file = format!(
         "[{}, {{\"keyspace\":\"profiles\"}}, {}]",
@@ -68,7 +68,7 @@ fn entries_of_an_array_are_told_by_their_place_in_it() {
 const TABLE: &str = "id,name,price,note\n1,Anna,12.5,\"a, b\"\n2,\"say \"\"hi\"\"\",7,\n";
 
 #[test]
-fn a_table_is_imported_alike_however_it_was_saved() {
+fn a_table_imports_identically_from_every_file_variant() {
     let columns = ["--keyspace", "profiles", "--key", "id"];
     let wanted = imported(TABLE.as_bytes(), &columns);
     let value = json(wanted.lines().next().unwrap())["value"].clone();
@@ -248,7 +248,7 @@ fn import_reports_records_that_overwrite_each_other() {
 }
 
 #[test]
-fn the_columns_of_a_table_say_what_is_written() {
+fn column_options_select_the_write_for_each_row() {
     let table = "Article;Day;Pieces\nTEA;mon;1.200\nINK;mon;-3\n";
     let stock = [
         "--keyspace",
@@ -282,7 +282,7 @@ fn the_columns_of_a_table_say_what_is_written() {
 }
 
 #[test]
-fn what_is_not_plain_in_a_table_is_refused_by_its_line_before_anything_is_written() {
+fn an_ambiguous_table_is_rejected_with_a_line_number_before_any_write() {
     let world = World::new();
     let import = [
         "kv",
@@ -403,7 +403,7 @@ fn terminate(child: &std::process::Child) {
 }
 
 #[test]
-fn a_signal_ends_an_import_with_the_same_account_as_a_failing_line() {
+fn a_signal_stops_an_import_with_the_same_report_as_a_failed_line() {
     let world = World::new();
     let mut command = world.command(&["kv", "import", "-", "-o", "json"]);
     let pipes = command
@@ -411,7 +411,7 @@ fn a_signal_ends_an_import_with_the_same_account_as_a_failing_line() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut child = pipes.spawn().unwrap();
-    // Open until the end: nobody waits for more lines once the signal is there.
+    // Keep the input open, to check that the import stops waiting for lines after the signal.
     let mut input = child.stdin.take().unwrap();
     input
         .write_all(["a", "b", "c"].map(put).concat().as_bytes())
@@ -437,7 +437,7 @@ fn a_signal_ends_an_import_with_the_same_account_as_a_failing_line() {
 }
 
 #[test]
-fn a_signal_during_a_write_says_that_it_may_have_been_applied() {
+fn a_write_interrupted_by_a_signal_is_reported_as_maybe_applied() {
     let world = World::new();
     world.cluster.nodes[1].fault(Fault::Delay(Duration::from_secs(60)));
     let mut command = world.command(&["kv", "incr", "stock", "TEA"]);
@@ -454,7 +454,7 @@ fn a_signal_during_a_write_says_that_it_may_have_been_applied() {
 }
 
 #[test]
-fn what_is_left_of_an_import_is_named_as_its_option_takes_it() {
+fn a_stopped_import_prints_the_remaining_lines_as_an_option_value() {
     let world = World::new();
     world.refuse("UNKNOWN_OUTCOME", Applied::Maybe);
     let lines = ["a", "b", "b", "b"].map(put).concat() + &put("c");

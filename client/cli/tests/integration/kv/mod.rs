@@ -1,4 +1,4 @@
-//! The binary against a pretended cluster: arguments, output, exit codes.
+//! Tests the binary's arguments, output and exit codes against a fake cluster.
 
 mod imports;
 mod request_ids;
@@ -13,7 +13,7 @@ use hansa_client::fake::{Cluster, Fault};
 use hansa_client::{Applied, Consistency};
 use serde_json::Value as Json;
 
-/// A pretended cluster and a folder.
+/// A fake cluster and a temporary directory.
 struct World {
     cluster: Cluster,
     folder: tempfile::TempDir,
@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    /// Waits until the cluster has seen so many requests; fails when the command that sends them ends before.
+    /// Waits until the cluster has received this many requests. Fails if the sending command exits first.
     fn wait_for(&self, requests: usize, sender: &mut Child) {
         while self.cluster.seen().len() < requests {
             let ended = sender.try_wait().unwrap();
@@ -186,7 +186,7 @@ fn several_rows_change_together() {
 }
 
 #[test]
-fn bytes_stay_what_they_are() {
+fn binary_data_round_trips_unchanged() {
     let world = World::new();
     let value = [0, 255, 10, 13, 128];
     assert_eq!(
@@ -216,7 +216,7 @@ fn bytes_stay_what_they_are() {
 }
 
 #[test]
-fn compare_and_set_tells_a_failed_condition_by_its_exit_code() {
+fn compare_and_set_reports_a_failed_condition_in_its_exit_code() {
     let world = World::new();
     let first = world.run(&["kv", "cas", "profiles", "k", "1", "--if-absent"]);
     assert_eq!(code(&first), 0, "{}", err(&first));
@@ -338,7 +338,7 @@ fn exit_codes_are_as_documented() {
     assert_eq!(code(&nobody), 5);
 }
 
-/// Asks where nobody answers.
+/// Sends a request to an address where no node listens.
 fn nobody(command: &mut Command) -> Output {
     let get = ["kv", "get", "profiles", "k", "--endpoint", "127.0.0.1:1"];
     command.args(get).output().unwrap()
@@ -352,11 +352,11 @@ fn the_next_step_works_as_it_is_printed() {
         let line = format!("start a cluster (`{words} demo`)");
         assert!(err(output).contains(&line), "{line}: {}", err(output));
     };
-    // Where the file lies is no good reason to name cargo outside of the repository.
+    // Outside the repository, the hint must not use cargo, even though the binary is in `target/`.
     says(&nobody(&mut hansa(folder.path())), program);
     let bin = Path::new(program).parent().unwrap();
     says(&nobody(hansa(folder.path()).env("PATH", bin)), "hansa");
-    // The target folder may lie elsewhere.
+    // The target directory may be outside the repository.
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = here.join("../..").canonicalize().unwrap();
     if bin.starts_with(root.join("target")) {
@@ -373,7 +373,7 @@ fn the_next_step_works_as_it_is_printed() {
 }
 
 #[test]
-fn errors_are_json_where_output_is() {
+fn errors_are_json_when_the_output_is_json() {
     let world = World::new();
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let refused = world.run(&["kv", "get", "profiles", "k", "-o", "json"]);
@@ -385,7 +385,7 @@ fn errors_are_json_where_output_is() {
 }
 
 #[test]
-fn a_session_goes_on_in_a_file_and_never_reuses_a_number() {
+fn a_session_resumes_from_a_file_and_never_reuses_a_request_number() {
     let world = World::new();
     let put = ["kv", "put", "profiles", "k", "v", "--session", "s"];
     world.run(&put);
@@ -408,7 +408,7 @@ fn a_session_goes_on_in_a_file_and_never_reuses_a_number() {
     let (first, second) = (seen[0].request_id.unwrap(), seen[2].request_id.unwrap());
     assert_eq!((first.0, first.1 + 1), (second.0, second.1));
 
-    // Killed between the write and the end: the file was moved on before.
+    // Kill the command after its write. The file has already reserved the request number.
     world.cluster.nodes[1].fault(Fault::Silence);
     let mut killed = world.command(&put).spawn().unwrap();
     world.wait_for(4, &mut killed);
@@ -423,7 +423,7 @@ fn a_session_goes_on_in_a_file_and_never_reuses_a_number() {
 }
 
 #[test]
-fn a_session_file_that_can_not_be_used_names_the_reason_and_is_left_alone() {
+fn an_unusable_session_file_is_reported_and_left_unchanged() {
     let world = World::new();
     let file = world.folder.path().join("s");
     let put = ["kv", "put", "profiles", "k", "v", "--session", "s"];
@@ -447,7 +447,7 @@ fn a_session_file_that_can_not_be_used_names_the_reason_and_is_left_alone() {
 }
 
 #[test]
-fn explain_says_what_it_cost() {
+fn explain_prints_the_cost_of_a_request() {
     let world = World::new();
     let put = [
         "kv",
@@ -480,7 +480,7 @@ fn explain_says_what_it_cost() {
 }
 
 #[test]
-fn lists_come_whole_or_up_to_a_limit() {
+fn lists_are_printed_completely_or_up_to_the_limit() {
     let world = World::new();
     for element in ["a", "b\tc", "d"] {
         world.run(&["kv", "add", "carts", "alice", element]);
@@ -531,7 +531,7 @@ fn the_receipt_of_a_list_counts_every_page() {
 }
 
 #[test]
-fn an_export_is_an_import() {
+fn an_export_can_be_imported() {
     let world = World::new();
     world.run(&["kv", "put", "profiles", "k", "v"]);
     world.fed(&["kv", "put", "profiles", "bytes", "-"], &[255]);
@@ -551,7 +551,7 @@ fn an_export_is_an_import() {
 }
 
 #[test]
-fn what_ends_says_when_also_in_an_export_and_is_not_imported_after_that() {
+fn expiry_times_are_exported_and_expired_values_are_not_imported() {
     let now = || UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     let world = World::new();
     let before = now();
@@ -580,8 +580,11 @@ fn what_ends_says_when_also_in_an_export_and_is_not_imported_after_that() {
     let took = now() - begun;
     let told = "imported 1, skipped 1 that had expired\n";
     assert_eq!((code(&imported), out(&imported)), (0, told));
-    // What is written is the time that is left, and that is on its way for a while.
-    assert!(ends(&other).abs_diff(at) <= took + 2, "the end stays");
+    // The import sends the remaining time to live, so the time in transit shifts the expiry slightly.
+    assert!(
+        ends(&other).abs_diff(at) <= took + 2,
+        "the expiry time is preserved"
+    );
     assert_eq!(code(&other.run(&["kv", "get", "profiles", "old"])), 1);
 
     let wrong = world.run(&["kv", "put", "profiles", "draft", "v", "--ttl", "soon"]);
@@ -590,7 +593,7 @@ fn what_ends_says_when_also_in_an_export_and_is_not_imported_after_that() {
 }
 
 #[test]
-fn an_import_stops_at_the_first_wrong_line_and_says_what_was_applied() {
+fn an_import_stops_at_the_first_invalid_line_and_reports_the_applied_lines() {
     let world = World::new();
     let good = r#"{"keyspace":"profiles","key":"k","op":"put","value":"v","home":"us-east"}"#;
     let input = format!("{good}\n\n{{\"keyspace\":\"profiles\"}}\n{good}\n");
@@ -623,9 +626,9 @@ fn line(keyspace: &str, key: &str, rest: &str) -> String {
 }
 
 #[test]
-fn lines_about_one_row_are_imported_one_after_the_other_and_others_meanwhile() {
+fn import_orders_writes_to_one_row_and_runs_other_rows_concurrently() {
     let world = World::new();
-    // Whichever of the two rows comes first waits long for its answer.
+    // Delay the reply for whichever of the two rows is sent first.
     world.cluster.nodes[1].fault(Fault::Delay(Duration::from_millis(500)));
     let lines = [
         line("profiles", "k", "\"op\":\"put\",\"value\":\"old\""),
@@ -643,11 +646,11 @@ fn lines_about_one_row_are_imported_one_after_the_other_and_others_meanwhile() {
     assert!(place("update") < place("delete"), "{commands:?}");
     assert_eq!(out(&world.run(&["kv", "get", "profiles", "k"])), "new");
 
-    // What waits for a line that fails is not written.
+    // Lines that wait for a failed line are not written.
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let stopped = world.fed(&["kv", "import", "-"], lines[..3].concat().as_bytes());
     assert_eq!(code(&stopped), 3, "{}", err(&stopped));
-    // The refusal may come before all lines are read.
+    // The rejection may arrive before all lines are read.
     let is_told = |(read, lines): (usize, &str)| {
         let told = format!("0 applied, {read} not applied (line {lines}), read up to line {read}");
         err(&stopped).contains(&told)
@@ -658,9 +661,9 @@ fn lines_about_one_row_are_imported_one_after_the_other_and_others_meanwhile() {
 }
 
 #[test]
-fn a_refused_line_of_an_import_hides_no_unknown_one() {
+fn a_rejected_import_line_does_not_hide_an_unknown_outcome() {
     let world = World::new();
-    // Whichever line meets which fault, both are under way when the second is refused.
+    // Whichever line gets which fault, both writes are in flight when the second is rejected.
     world.cluster.nodes[1].fault(Fault::Silence);
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let increment = |key: &str| line("stock", key, "\"op\":\"incr\",\"amount\":1");
@@ -684,7 +687,7 @@ fn a_refused_line_of_an_import_hides_no_unknown_one() {
 }
 
 #[test]
-fn a_write_that_can_not_be_reported_was_applied_all_the_same() {
+fn a_write_counts_as_applied_even_if_printing_its_result_fails() {
     let world = World::new();
     let full = || fs::File::create("/dev/full").unwrap();
     let put = ["kv", "put", "profiles", "k", "v", "-o", "json"];
@@ -707,21 +710,21 @@ fn a_write_that_can_not_be_reported_was_applied_all_the_same() {
     let get = ["kv", "get", "profiles", "k"];
     let unread = world.command(&get).stdout(full()).output().unwrap();
     assert_eq!(code(&unread), 2, "{}", err(&unread));
-    // Not a panic, and the code says what could not be said.
+    // The command does not panic, and the exit code reports the result that could not be printed.
     let gone = ["kv", "get", "profiles", "gone"];
     let missing = world.command(&gone).stderr(full()).output().unwrap();
     assert_eq!(code(&missing), 1);
 }
 
-/// Runs a write whose session can be stored before it and no more after it: no file of the command
-/// may grow once the node has seen the write.
+/// Runs a write whose session can be stored before the write but not after it. Once the node has received the write, a file size
+/// limit keeps the command's files from growing.
 fn run_without_storing(world: &World, fault: Fault, arguments: &[&str]) -> Output {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
     world.cluster.nodes[1].fault(fault);
     let before = world.cluster.seen().len();
     let plain = world.command(arguments);
     let mut command = Command::new("sh");
-    // Beyond the limit a write fails, as on a full disk, instead of ending the process.
+    // Ignore SIGXFSZ, so that a write beyond the limit fails as on a full disk instead of killing the process.
     command
         .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""])
         .arg(plain.get_program())
@@ -746,7 +749,7 @@ fn run_without_storing(world: &World, fault: Fault, arguments: &[&str]) -> Outpu
 }
 
 #[test]
-fn a_session_that_can_not_be_stored_hides_no_outcome() {
+fn a_failure_to_store_the_session_does_not_hide_the_outcome() {
     let world = World::new();
     let put = [
         "kv",
@@ -786,7 +789,7 @@ fn a_session_that_can_not_be_stored_hides_no_outcome() {
 }
 
 #[test]
-fn status_and_links_are_asked_of_the_nodes() {
+fn status_and_link_commands_call_the_nodes() {
     let mut world = World::new();
     let status = world.run(&["status"]);
     assert_eq!(code(&status), 0, "{}", err(&status));
@@ -815,7 +818,7 @@ fn status_and_links_are_asked_of_the_nodes() {
 }
 
 #[test]
-fn a_reader_that_leaves_is_no_failure() {
+fn a_closed_output_pipe_is_not_a_failure() {
     let world = World::new();
     world.run(&["kv", "put", "profiles", "k", "v"]);
     let mut command = world.command(&["kv", "scan", "profiles"]);
@@ -830,7 +833,7 @@ fn a_reader_that_leaves_is_no_failure() {
 }
 
 #[test]
-fn an_address_that_is_no_node_is_named_with_what_to_do() {
+fn an_address_that_is_not_a_node_is_reported_with_a_hint() {
     let world = World::new();
     let url = "http://127.0.0.1:1";
     let get = ["kv", "get", "profiles", "k", "--endpoint", url];
@@ -860,7 +863,7 @@ fn the_next_step_names_the_option_at_fault() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_pointed_at_their_options() {
+fn invalid_utf8_arguments_get_a_hint_about_the_binary_options() {
     use std::os::unix::ffi::OsStrExt as _;
     let world = World::new();
     let mut command = world.command(&["kv", "put", "profiles"]);

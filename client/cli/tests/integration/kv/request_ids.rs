@@ -1,4 +1,4 @@
-//! `--request-id`: a script finds out what became of a write.
+//! `--request-id`: a script determines the outcome of an earlier write.
 
 use hansa_client::Applied;
 use hansa_client::fake::Fault;
@@ -6,7 +6,7 @@ use hansa_client::fake::Fault;
 use super::{World, code, err, json, out};
 
 #[test]
-fn an_unknown_increment_is_settled_by_its_id_and_counts_once() {
+fn an_increment_that_is_retried_with_its_request_id_counts_once() {
     let world = World::new();
     let incr = ["kv", "incr", "stock", "TEA", "5", "--level", "strong"];
     world.cluster.nodes[1].fault(Fault::Silence);
@@ -28,7 +28,7 @@ fn an_unknown_increment_is_settled_by_its_id_and_counts_once() {
 }
 
 #[test]
-fn below_strong_the_node_that_took_the_write_is_asked_wherever_it_is() {
+fn a_retry_below_level_strong_goes_to_the_original_node() {
     let world = World::new();
     world.refuse("UNKNOWN_OUTCOME", Applied::Maybe);
     let incr = ["kv", "incr", "stock", "TEA", "5"];

@@ -20,14 +20,14 @@ use tokio::task::JoinHandle;
 /// How long anything may take on a machine that is busy with other tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a cluster looks like.
+/// The regions and keyspaces of a test cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Shape {
     pub(crate) id: &'static str,
-    /// Of one node each.
+    /// The number of regions. Each has one node.
     pub(crate) regions: usize,
     pub(crate) shards: u16,
-    /// Name, type and mixing of each.
+    /// The name, type and mixing setting of each keyspace.
     pub(crate) keyspaces: &'static [(&'static str, &'static str, &'static str)],
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn topology(shape: Shape) -> TopologySettings {
         name: format!("region-{number}"),
         nodes: vec![NodeSettings {
             name: format!("node-{number}"),
-            // Every node is told where the others are.
+            // These addresses are placeholders. Each node gets the real addresses of its peers in its settings.
             peer_address: format!("127.0.0.1:{}", 2 * number + 1),
             client_address: format!("127.0.0.1:{}", 2 * number + 2),
         }],
@@ -46,7 +46,7 @@ pub(crate) fn topology(shape: Shape) -> TopologySettings {
         ttl: None,
         name: (*name).to_owned(),
         value_type: (*value_type).to_owned(),
-        // One lives in the last region only.
+        // The keyspace `remote` is stored only in the last region.
         regions: match *name {
             "remote" => names[shape.regions - 1..].to_vec(),
             _ => names.clone(),
@@ -64,7 +64,7 @@ pub(crate) fn topology(shape: Shape) -> TopologySettings {
     }
 }
 
-/// A node that runs.
+/// A running node.
 pub(crate) struct Running {
     stop: oneshot::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
@@ -74,9 +74,9 @@ pub(crate) struct Running {
 pub(crate) struct Cluster {
     /// One for each region.
     pub(crate) endpoints: Vec<String>,
-    /// What commands show and believe.
+    /// The certificate directory that commands use.
     pub(crate) certs: Option<PathBuf>,
-    /// `None` for one that was stopped.
+    /// `None` for a stopped node.
     pub(crate) nodes: Vec<Option<Running>>,
     pub(crate) settings: Vec<Settings>,
     pub(crate) runtime: Runtime,
@@ -88,12 +88,12 @@ impl Cluster {
         Cluster::start_with(shape, |_| {})
     }
 
-    /// As [`Cluster::start`], with some settings of every node changed first.
+    /// Like [`Cluster::start`], but first applies `change` to the settings of every node.
     pub(crate) fn start_with(shape: Shape, change: impl Fn(&mut Settings)) -> Cluster {
         Cluster::start_of(&topology(shape), change)
     }
 
-    /// Its nodes are named `node-0`, `node-1` and so on.
+    /// Starts a cluster with this topology. Its nodes are named `node-0`, `node-1` and so on.
     pub(crate) fn start_of(topology: &TopologySettings, change: impl Fn(&mut Settings)) -> Cluster {
         let nodes = topology.regions.iter().flat_map(|it| &it.nodes);
         let dirs: Vec<_> = nodes.map(|_| tempfile::tempdir().unwrap()).collect();
@@ -129,7 +129,7 @@ impl Cluster {
         cluster.nodes = nodes
             .map(|(settings, listeners)| Some(cluster.run(settings, listeners)))
             .collect();
-        // Nodes that just started have yet to find each other.
+        // Wait until the new nodes have connected to each other.
         cluster.until(
             &["kv", "put", "locks", "ready", "yes", "--level", "strong"],
             0,
@@ -149,7 +149,7 @@ impl Cluster {
         Running { stop, served }
     }
 
-    /// Stops these nodes and waits for their end.
+    /// Stops these nodes, and waits until they have stopped.
     pub(crate) fn stop(&mut self, which: impl RangeBounds<usize>) {
         let which = self
             .nodes
@@ -161,7 +161,7 @@ impl Cluster {
             nodes.into_iter().map(|it| (it.stop, it.served)).unzip();
         drop(stops);
         for served in served {
-            // A node that did not end well has said so in its log.
+            // A node that failed has already logged the error.
             let _ = self.runtime.block_on(served);
         }
     }
@@ -183,7 +183,7 @@ impl Cluster {
         self.command(arguments).output().unwrap()
     }
 
-    /// Runs a command that has to succeed; its output.
+    /// Runs a command that must succeed, and returns its output.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
         let output = self.hansa(arguments);
         assert_eq!(code(&output), 0, "{arguments:?}: {}", err(&output));
@@ -195,7 +195,7 @@ impl Cluster {
         serde_json::from_str(&self.ok(&[arguments, &["-o", "jsonl"]].concat())).unwrap()
     }
 
-    /// Repeats a command until it ends so.
+    /// Repeats a command until it exits with the `wanted` code.
     pub(crate) fn until(&self, arguments: &[&str], wanted: i32) {
         let begun = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! Changes of real nodes in this process, followed by the binary and by the SDK.
+//! Change streams of real nodes in this process, read through the binary and the SDK.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,11 +26,11 @@ const SHAPE: Shape = Shape {
     ],
 };
 
-/// A command that follows, with the lines that it prints as JSON.
+/// A command that follows a stream, and the JSON lines that it prints.
 struct Follower(Child, Receiver<Json>);
 
 impl Follower {
-    /// Returns when it has been answered once.
+    /// Starts the command, and waits for its first reply.
     fn start(cluster: &Cluster, line: &str) -> Follower {
         let words: Vec<&str> = line.split(' ').chain(["-o", "jsonl"]).collect();
         let mut child = cluster
@@ -55,7 +55,7 @@ impl Follower {
         self.1.recv_timeout(PATIENCE).expect("a line")
     }
 
-    /// Kind, key and value of the next change.
+    /// The kind, key and value of the next change.
     fn change(&self) -> String {
         let begun = Instant::now();
         let mut lines =
@@ -85,7 +85,7 @@ pub(crate) fn page(cluster: &Cluster, stream: &mut Changes) -> ChangePage {
 }
 
 #[test]
-fn a_watch_shows_writes_of_every_region_and_level_and_their_end() {
+fn a_watch_shows_writes_of_every_region_and_level_and_their_expiry() {
     let cluster = Cluster::start(SHAPE);
     let watch = Follower::start(&cluster, "watch orders ada");
     for (region, level) in ["eventual", "session", "strong"].into_iter().enumerate() {
@@ -117,21 +117,21 @@ fn a_watch_shows_writes_of_every_region_and_level_and_their_end() {
 }
 
 #[test]
-fn a_value_ends_at_a_node_that_is_alone_and_idle() {
+fn a_value_expires_on_a_single_idle_node() {
     let cluster = Cluster::start(Shape {
         regions: 1,
         ..SHAPE
     });
     run(&cluster, "kv put orders ada brief --ttl 8s");
     let follower = Follower::start(&cluster, "changes orders --ends");
-    // Its put may lie behind the first cursor.
+    // The stream may first deliver the put, if it comes after the initial cursor.
     let told = std::iter::repeat_with(|| follower.change()).find(|it| !it.starts_with("put"));
     assert_eq!(told.unwrap(), "end ada -");
 }
 
-/// Nodes stop and come back under three readers, which go on in whatever region answers.
+/// Nodes stop and restart while three readers follow the stream. Each reader fails over to any responding region.
 #[test]
-fn readers_miss_nothing_while_nodes_come_and_go() {
+fn readers_miss_no_changes_while_nodes_restart() {
     const ROUNDS: usize = 5;
     const EACH: usize = 2000;
     let mut cluster = Cluster::start_with(SHAPE, |it| it.engine = Engine::Fjall);
@@ -198,7 +198,7 @@ fn readers_miss_nothing_while_nodes_come_and_go() {
     );
 }
 
-/// Keeps a copy by a page of a watch; whether there is more.
+/// Applies a page of a watch to a local copy. Returns whether more pages are available.
 pub(crate) fn keep(copy: &mut BTreeMap<Bytes, Bytes>, page: ChangePage) -> bool {
     if page.reset {
         copy.clear();
@@ -215,7 +215,7 @@ pub(crate) fn keep(copy: &mut BTreeMap<Bytes, Bytes>, page: ChangePage) -> bool 
 }
 
 #[test]
-fn who_was_away_for_longer_than_history_is_told_the_way_out() {
+fn a_cursor_older_than_the_history_gets_recovery_advice() {
     let cluster = Cluster::start_with(SHAPE, |it| it.history = Duration::from_secs(1));
     let folder = tempfile::tempdir().unwrap();
     let (first, file) = (folder.path().join("first"), folder.path().join("cursor"));
@@ -228,7 +228,7 @@ fn who_was_away_for_longer_than_history_is_told_the_way_out() {
             file.to_str().unwrap(),
         ])
     };
-    // At another level: else the node would keep what follows in memory for as long as somebody asks, and tell it rightly.
+    // Use a different level. Otherwise the node would keep the later changes in memory while they are being polled, and serve them.
     let begin = "changes orders --no-follow --level stable --cursor-file";
     run(&cluster, &format!("{begin} {}", first.display()));
     run(&cluster, "kv put orders ada Lyon --ack-regions 2");
@@ -255,7 +255,7 @@ fn who_was_away_for_longer_than_history_is_told_the_way_out() {
 }
 
 #[test]
-fn slices_share_the_rows_and_another_node_is_asked_for_a_keyspace_that_is_not_here() {
+fn slices_partition_the_rows_and_streams_find_a_remote_keyspace() {
     let cluster = Cluster::start(SHAPE);
     let client = cluster.client(0);
     for number in 0..40 {
@@ -285,7 +285,7 @@ fn slices_share_the_rows_and_another_node_is_asked_for_a_keyspace_that_is_not_he
 }
 
 #[test]
-fn what_is_wrong_is_named_and_the_lines_are_as_described() {
+fn stream_errors_are_specific_and_output_matches_the_schema() {
     let cluster = Cluster::start(Shape {
         regions: 1,
         ..SHAPE
@@ -341,7 +341,7 @@ fn what_is_wrong_is_named_and_the_lines_are_as_described() {
 }
 
 #[test]
-fn a_cache_is_never_older_than_asked() {
+fn a_cache_never_exceeds_the_requested_staleness() {
     let mut cluster = Cluster::start(SHAPE);
     let (reader, writer) = (cluster.client(0), cluster.client(1));
     let within = Duration::from_secs(2);
@@ -355,7 +355,7 @@ fn a_cache_is_never_older_than_asked() {
             writer.put("orders", "ada", value).await.unwrap();
             written.push(Instant::now());
             let asked = Instant::now();
-            // On a busy machine no node may be known to be as new.
+            // On a busy machine, no node may be known to be this fresh.
             let Ok(got) = cache.get("ada", within).await else {
                 continue;
             };
@@ -387,7 +387,7 @@ fn a_cache_is_never_older_than_asked() {
 }
 
 #[test]
-fn a_strong_watch_begins_with_what_a_majority_shows_and_tells_only_what_is_chosen() {
+fn a_strong_watch_starts_from_a_majority_read_and_emits_only_chosen_values() {
     let cluster = Cluster::start(SHAPE);
     run(
         &cluster,

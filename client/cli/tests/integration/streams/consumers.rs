@@ -39,7 +39,7 @@ fn text(delivery: &Delivery) -> (String, String) {
     (text(&delivery.change.key.partition), text(value))
 }
 
-/// One pull and its answer; what was done.
+/// Pulls once, and acknowledges the deliveries that `takes` accepts. Returns those deliveries.
 async fn work(worker: &mut Consumer, mut takes: impl FnMut(&Delivery) -> bool) -> Vec<Delivery> {
     let pulled = worker.pull(1000, WAIT).await.unwrap();
     let (done, failed): (Vec<_>, Vec<_>) = pulled.into_iter().partition(&mut takes);
@@ -53,7 +53,7 @@ async fn work(worker: &mut Consumer, mut takes: impl FnMut(&Delivery) -> bool) -
     done
 }
 
-/// The next changes that are done, at least so many.
+/// Pulls and acknowledges at least `count` changes.
 pub(crate) async fn take(worker: &mut Consumer, count: usize) -> Vec<Delivery> {
     let (begun, mut done) = (Instant::now(), Vec::new());
     while done.len() < count {
@@ -63,7 +63,7 @@ pub(crate) async fn take(worker: &mut Consumer, count: usize) -> Vec<Delivery> {
     done
 }
 
-/// The nodes that hold slices, and the dead letters.
+/// The number of nodes that hold slices, and the number of dead letters.
 async fn saved(client: &Client) -> (usize, u64) {
     let slices = client.consumers().await.unwrap().remove(0).slices;
     let nodes: BTreeSet<_> = slices.iter().map(|it| &it.node).collect();
@@ -142,7 +142,7 @@ fn workers_of_two_regions_share_the_changes_and_keep_the_order_of_each_key() {
 }
 
 #[test]
-fn a_consumer_begins_with_the_rows_is_rewound_and_repeats_what_is_not_answered() {
+fn a_consumer_starts_from_rows_rewinds_and_redelivers_unacknowledged_changes() {
     const ROWS: usize = 12_000;
     let cluster = Cluster::start(ALONE);
     let client = cluster.client(0);
@@ -197,9 +197,9 @@ fn a_consumer_begins_with_the_rows_is_rewound_and_repeats_what_is_not_answered()
 }
 
 #[test]
-fn a_consumer_that_was_away_for_longer_than_history_is_told_the_way_out() {
+fn a_consumer_older_than_the_history_gets_recovery_advice() {
     let cluster = Cluster::start_with(SHAPE, |it| it.history = Duration::from_secs(1));
-    // From a time: what follows a cursor of now a node keeps in memory for a while, and tells it rightly.
+    // Start from a time. With a cursor for now, the node would keep the later changes in memory for a while, and serve them.
     run(&cluster, "consumer create mails orders --from 1");
     run(&cluster, "kv put orders ada Lyon --ack-regions 2");
     for endpoint in &cluster.endpoints {
@@ -222,7 +222,7 @@ fn a_consumer_that_was_away_for_longer_than_history_is_told_the_way_out() {
 }
 
 #[test]
-fn what_is_wrong_with_a_consumer_is_named_and_its_output_is_as_described() {
+fn consumer_errors_are_specific_and_output_matches_the_schema() {
     let cluster = Cluster::start(ALONE);
     let mut schema: Json = serde_json::from_str(&run(&cluster, "config schema")).unwrap();
     for (definition, line) in [
@@ -277,9 +277,9 @@ fn what_is_wrong_with_a_consumer_is_named_and_its_output_is_as_described() {
     });
 }
 
-/// A node that takes over while rows are read begins at a saved place, and the one before it may have handed out the row.
+/// A node that takes over during the initial row scan resumes at a saved position. The previous node may already have delivered the row.
 #[test]
-fn a_consumer_of_rows_is_told_the_deletion_of_one_that_it_has_not_come_to() {
+fn a_consumer_receives_the_deletion_of_a_row_that_it_has_not_scanned_yet() {
     let cluster = Cluster::start(ALONE);
     run(&cluster, "kv put orders ada Lyon");
     run(&cluster, "consumer create copy orders --from rows");
@@ -316,7 +316,7 @@ fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order(
     let replay = "changes orders --from 1 --no-follow --level stable";
     cluster.until(&replay.split(' ').collect::<Vec<_>>(), 3);
     cluster.runtime.block_on(async {
-        // When pulls stop, the node gives up the slice and keeps nothing in memory.
+        // When pulls stop, the node releases the slice and keeps nothing in memory.
         let mut polls = tokio::time::interval(WAIT);
         while saved(&client).await.0 > 0 {
             assert!(begun.elapsed() < 2 * PATIENCE);

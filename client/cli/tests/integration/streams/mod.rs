@@ -15,7 +15,7 @@ fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 impl Cluster {
-    /// Of the SDK, at home in one region.
+    /// An SDK client with this home region.
     fn client(&self, home: usize) -> hansa_client::Client {
         let mut builder = hansa_client::Client::builder()
             .region(format!("region-{home}"))

@@ -1,4 +1,4 @@
-//! A region with more nodes than replicas: no node holds a whole keyspace, and each tells all its changes.
+//! A region with more nodes than replicas. No node holds a whole keyspace, but each node serves all of its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -33,7 +33,7 @@ fn cluster() -> Cluster {
     Cluster::start_of(&topology, |_| {})
 }
 
-/// One that knows a single node.
+/// A client that knows only one node.
 fn client(cluster: &Cluster, node: usize) -> Client {
     let builder = Client::builder().deadline(Duration::from_secs(30));
     let builder = builder.endpoint("region-0", format!("http://{}", cluster.endpoints[node]));
@@ -48,7 +48,7 @@ fn put(cluster: &Cluster, client: &Client, keys: std::ops::Range<usize>) {
     }
 }
 
-/// The keys of the next changes, at least so many.
+/// The keys of the next changes, at least `count` of them.
 fn told(cluster: &Cluster, stream: &mut Changes, count: usize) -> Vec<Bytes> {
     let (mut keys, mut quiet) = (Vec::new(), 0);
     while keys.len() < count {
@@ -61,7 +61,7 @@ fn told(cluster: &Cluster, stream: &mut Changes, count: usize) -> Vec<Bytes> {
 }
 
 #[test]
-fn any_node_tells_each_change_of_all_shards_once_also_when_a_neighbour_stops() {
+fn any_node_streams_each_change_of_all_shards_once_even_if_a_peer_stops() {
     let mut cluster = cluster();
     let clients = [0, 1].map(|it| client(&cluster, it));
     let mut live = clients[0].changes("orders");

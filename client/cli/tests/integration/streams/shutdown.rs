@@ -30,7 +30,7 @@ async fn count(client: Client, key: String, done: Arc<AtomicBool>) -> (String, i
 }
 
 #[test]
-fn a_graceful_stop_fails_and_loses_no_direct_or_forwarded_write() {
+fn a_graceful_stop_neither_fails_nor_loses_direct_or_forwarded_writes() {
     let mut topology = topology(SHAPE);
     // The first node has no counters, so it forwards their requests.
     topology.keyspaces[1].regions.remove(0);
