@@ -31,7 +31,7 @@ usage: hansa-linkproxy --listen ADDR --target ADDR [--delay-ms X] [--back-delay-
 Runs until SIGINT or SIGTERM. Exit codes: 0 stopped normally, 1 failed to run, 2 invalid arguments.
 ";
 
-/// What to run.
+/// The parsed command line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Arguments {
     pub(crate) listen: SocketAddr,
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
     pub(crate) settings: LinkSettings,
 }
 
-/// Parses the arguments after the program name; `None` asks for the usage.
+/// Parses the arguments after the program name. Returns `None` if they request the usage text.
 ///
 /// # Errors
 ///
@@ -110,7 +110,7 @@ where
 
 fn milliseconds(flag: &str, text: &str) -> Result<Duration, String> {
     let value: f64 = value_of(flag, text)?;
-    // An hour is the longest delay a link knows.
+    // A link's maximum delay is one hour.
     if !(0.0..=3_600_000.0).contains(&value) {
         return Err(format!(
             "{flag} {text:?}: must be between 0 and 3600000 milliseconds"
@@ -157,7 +157,7 @@ mod tests {
     const ADDRESSES: &str = "--listen 127.0.0.1:1 --target 127.0.0.1:2";
 
     #[test]
-    fn the_way_back_takes_the_delay_of_the_way_there_unless_told() {
+    fn the_backward_delay_defaults_to_the_forward_delay() {
         let both = parsed(&format!("{ADDRESSES} --delay-ms 45"))
             .unwrap()
             .unwrap();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_losses_are_for_both_ways_and_each_cut_for_one() {
+    fn bandwidth_and_loss_apply_to_both_directions_and_a_cut_to_one() {
         let line = format!("{ADDRESSES} --bandwidth 2048 --loss=15 --cut half-open");
         let LinkSettings {
             forward, backward, ..

@@ -6,10 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::settings::Direction;
 
-/// What may come out at once after a rest, as time: so long before now the
-/// bucket begins to count. It is longer than a timer is ever late on a healthy
-/// machine, so that lateness does not cost bandwidth, and short against the
-/// second over which the limit is exact.
+/// The maximum burst after an idle period, as a duration at the current rate. It exceeds a timer's lateness on a healthy machine,
+/// so lateness does not reduce the bandwidth. It is also short compared with the second over which the limit is exact.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The buckets of a link.
@@ -28,8 +26,8 @@ impl Buckets {
     }
 }
 
-/// One direction's limit. It is kept as a moment: when everything granted so
-/// far has been carried. That is exact at every rate and needs no refill.
+/// The limit of one direction. It stores the time at which all granted bytes will have been sent, which is exact at every rate and
+/// needs no refill.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket(Mutex<Option<Granted>>);
 
@@ -40,11 +38,9 @@ struct Granted {
 }
 
 impl Bucket {
-    /// Grants bytes at this many per second; returns when they may come out.
-    /// Another rate than before starts afresh: what was granted at the old one
-    /// is forgotten.
+    /// Grants bytes at `rate` bytes per second, and returns when they may be sent. A change of rate discards the earlier grants.
     pub(crate) fn grant(&self, rate: NonZeroU64, bytes: usize, now: Instant) -> Instant {
-        // A poisoned lock is taken: no holder leaves a half-made change.
+        // Ignore poisoning, because no holder leaves the state half updated.
         let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let begin = match *granted {
@@ -57,17 +53,17 @@ impl Bucket {
     }
 }
 
-/// Most bytes to ask for at a time: a burst, so that a slow link drips instead
-/// of being silent for a while; at least one.
+/// The maximum number of bytes to request at once: one burst, and at least one byte. A slow link therefore delivers steadily
+/// instead of pausing.
 pub(crate) fn piece(rate: NonZeroU64) -> usize {
     let bytes = u128::from(rate.get()) * BURST.as_nanos() / 1_000_000_000;
     usize::try_from(bytes).unwrap_or(usize::MAX).max(1)
 }
 
-/// How long these bytes take.
+/// The time needed to send these bytes.
 fn duration(rate: NonZeroU64, bytes: usize) -> Duration {
     let nanoseconds = bytes as u128 * 1_000_000_000 / u128::from(rate.get());
-    // A piece takes a burst, or a second at one byte per second.
+    // A piece takes at most one burst, or one second at one byte per second.
     Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
 }
 
@@ -79,8 +75,7 @@ mod tests {
         NonZeroU64::new(rate).unwrap()
     }
 
-    /// What comes out until `end` of somebody who always has more to send and
-    /// whose timer is late by so much.
+    /// The bytes delivered until `end` for a sender that always has more to send, and whose timer is late by `late`.
     fn carried(
         bucket: &Bucket,
         rate: NonZeroU64,
@@ -100,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_carries_what_it_should_at_every_rate() {
+    fn throughput_over_one_second_matches_every_rate() {
         let start = Instant::now();
         let end = start + Duration::from_secs(1);
         for bytes in [1, 7, 2_048, 20_480, 1_000_000, 100_000_000] {
@@ -108,7 +103,7 @@ mod tests {
                 let carried = carried(&Bucket::default(), rate(bytes), start, end, late);
                 let most_under = 2 * piece(rate(bytes)) as u64;
                 assert!(carried <= bytes, "{carried} of {bytes}");
-                // Late by more than a piece takes, it falls behind: a burst makes up for a moment, not for ever.
+                // If the timer is late by more than a piece takes, the sender falls behind. A burst compensates only for brief lateness.
                 if late.is_zero() || bytes <= 1_000_000 {
                     assert!(
                         carried + most_under >= bytes,
@@ -120,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_saves_up_a_burst_and_no_more() {
+    fn an_idle_period_allows_at_most_one_burst() {
         let (bucket, start) = (Bucket::default(), Instant::now());
         bucket.grant(rate(1000), 1, start);
         let later = start + Duration::from_secs(60);
@@ -132,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn another_rate_forgets_what_was_granted() {
+    fn a_rate_change_discards_earlier_grants() {
         let (bucket, now) = (Bucket::default(), Instant::now());
         let slow = bucket.grant(rate(1), 100, now);
         assert_eq!(slow, now + Duration::from_secs(100));

@@ -17,11 +17,10 @@ use crate::line::{End, Line, swallow};
 use crate::settings::{Born, Cut, Direction, State};
 use crate::timer::Timer;
 
-/// How long the target may take to accept. Only a target that is not on this
-/// machine can take longer than an instant.
+/// The timeout for connecting to the target. A target on this machine responds immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a connection needs of its link.
+/// The parts of a link that its connections use.
 pub(crate) struct Context {
     pub(crate) target: SocketAddr,
     pub(crate) state: watch::Receiver<State>,
@@ -30,17 +29,17 @@ pub(crate) struct Context {
     pub(crate) buckets: Buckets,
 }
 
-/// What became of the dialling.
+/// The outcome of connecting to the target.
 enum Dialled {
     Target(TcpStream),
-    /// The target does not answer, or the client gave up before.
+    /// The target did not respond, or the client closed its connection first.
     Nobody,
-    /// The way there is broken for good: the client must not notice.
+    /// The forward direction is permanently broken. The client must not notice.
     Nowhere,
 }
 
-/// Serves one accepted connection until both ends are closed, or the link is
-/// reset or ends. `born` is what the link counted when the client was accepted.
+/// Serves one accepted connection until both ends are closed, or the link is reset or stopped. `born` has the link's cut counts
+/// from when the client was accepted.
 pub(crate) async fn run(client: TcpStream, context: &Context, number: u64, born: Born) {
     let mut stopped = pin!(reset_or_end(context.state.clone(), born.resets));
     let dialled = tokio::select! {
@@ -54,9 +53,8 @@ pub(crate) async fn run(client: TcpStream, context: &Context, number: u64, born:
     if matches!(dialled, Dialled::Nobody) {
         return reset(client);
     }
-    // Watching for the client's close swallowed its "readable" events; a fresh
-    // registration reports what is already there. It fails only for want of
-    // memory, and then both sockets are closed by being dropped.
+    // Watching for the client's close consumed its "readable" events. A new registration reports the data that is already there. It
+    // fails only if memory runs out, and then dropping the sockets closes both.
     let Ok(mut client) = client.into_std().and_then(TcpStream::from_std) else {
         return;
     };
@@ -86,12 +84,12 @@ pub(crate) fn reset(stream: TcpStream) {
     let _ = stream.set_zero_linger();
 }
 
-/// Returns when the link counts other resets than these, or has ended.
+/// Waits until the link's reset count differs from `resets`, or the link has stopped.
 async fn reset_or_end(mut state: watch::Receiver<State>, resets: u64) {
     let _ = state.wait_for(|state| state.resets != resets).await;
 }
 
-/// Connects to the target once the way there is open.
+/// Connects to the target once the forward direction is open.
 async fn dial(client: &TcpStream, context: &Context, born: &Born) -> Dialled {
     let mut state = context.state.clone();
     let is_broken = |state: &State| state.is_broken(Direction::Forward, born);
@@ -118,8 +116,7 @@ async fn connect(client: &TcpStream, target: SocketAddr) -> Option<TcpStream> {
         .await
         .ok()?
         .ok()?;
-    // With nobody listening on a local port the kernel may pick that very port
-    // for our end and connect the socket to itself.
+    // If nothing listens on a local port, the kernel may pick that same port for our end and connect the socket to itself.
     if target.local_addr().ok()? == target.peer_addr().ok()? {
         return None;
     }
@@ -128,8 +125,7 @@ async fn connect(client: &TcpStream, target: SocketAddr) -> Option<TcpStream> {
     Some(target)
 }
 
-/// Returns when the peer has closed its end, even if unread bytes lie before
-/// the end of the stream.
+/// Waits until the peer has closed its end, even if unread bytes precede the end of the stream.
 async fn closed_by_peer(stream: &TcpStream) -> io::Result<()> {
     loop {
         if stream.ready(Interest::READABLE).await?.is_read_closed() {
@@ -144,8 +140,8 @@ async fn closed_by_peer(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// Carries both directions until the connection has ended. True if both ends
-/// half-closed in good order, false if the connection must be reset.
+/// Forwards both directions until the connection ends. Returns true if both ends half-closed cleanly, and false if the connection
+/// must be reset.
 async fn carry(
     client: &mut TcpStream,
     target: &mut TcpStream,
@@ -154,8 +150,8 @@ async fn carry(
     born: &Born,
 ) -> bool {
     let [forward, backward] = carry_both(client, target, context, number, born).await;
-    // Behind a direction that is broken for good nobody hears that the other end
-    // is gone; whoever stands there keeps the connection until he closes it.
+    // The receiver of a permanently broken direction must not learn that the sender has closed. Keep its connection open until it
+    // closes the connection itself.
     if forward == Some(End::Broken) {
         swallow(target, context.counters.direction(Direction::Backward)).await;
     }
@@ -165,8 +161,7 @@ async fn carry(
     [forward, backward] == [Some(End::Finished); 2]
 }
 
-/// Carries both directions until both have ended, or one by a reset. How the
-/// forward and the backward one ended.
+/// Forwards both directions until both have ended or one is reset. Returns how the forward and backward directions ended.
 async fn carry_both(
     client: &mut TcpStream,
     target: &mut TcpStream,

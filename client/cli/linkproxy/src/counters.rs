@@ -9,9 +9,8 @@ use crate::settings::Direction;
 pub struct LinkCounters {
     /// Connections accepted from clients.
     pub accepted: u64,
-    /// Accepted connections that never reached the target: it did not answer,
-    /// the link was reset, half-open or full, or the client gave up in a black
-    /// hole.
+    /// Accepted connections that never reached the target: the target did not respond, the link was reset, half-open or full, or
+    /// the client closed the connection during a black hole.
     pub refused: u64,
     /// Accepted connections that have not ended yet.
     pub open: u64,
@@ -26,9 +25,8 @@ pub struct LinkCounters {
 pub struct DirectionCounters {
     /// Bytes read from the sending end.
     pub bytes_in: u64,
-    /// Bytes handed to the receiving end. What is missing against `bytes_in`
-    /// is in flight, held, or was lost: with its connection, or in
-    /// [`Cut::HalfOpen`](crate::Cut::HalfOpen).
+    /// Bytes written to the receiving end. The difference from `bytes_in` is in flight, is held back, or was lost with its
+    /// connection or in [`Cut::HalfOpen`](crate::Cut::HalfOpen).
     pub bytes_out: u64,
     /// Connections that reached the target and whose direction still carries
     /// bytes, that is, is not yet half-closed.
@@ -88,7 +86,7 @@ pub(crate) fn add(cell: &AtomicU64, amount: usize) {
     cell.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
-/// Counts one thing from its creation until it is dropped.
+/// Increments a counter when it is created, and decrements the counter when it is dropped.
 pub(crate) struct Gauge<'a>(&'a AtomicU64);
 
 impl<'a> Gauge<'a> {

@@ -19,25 +19,22 @@ use crate::counters::{DirectionCells, Gauge, add};
 use crate::settings::{Born, Cut, Direction, DirectionSettings, LOSS_MAX, MAX_DELAY, State};
 use crate::timer::Timer;
 
-/// Largest read. Small, because every idle direction keeps one such buffer.
+/// The size of the read buffer. It is small, because every idle direction keeps one.
 const READ_SIZE: usize = 16 << 10;
 
-/// What a queued read costs beside its bytes: queue node, vector, permit.
+/// The memory that a queued read uses besides its bytes: a queue node, a vector and a permit.
 const ITEM_OVERHEAD: usize = 64;
 
 /// How a direction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The sender half-closed and the receiver has been told.
+    /// The sender half-closed, and the half-close was forwarded to the receiver.
     Finished,
-    /// The sender reset its connection, or a read was lost and the connection
-    /// with it, and the delay has passed.
+    /// The sender reset its connection, or a simulated loss ended it, and the delay has passed.
     Reset,
-    /// The receiver no longer takes bytes. What it says itself comes through
-    /// the other direction.
+    /// The receiver no longer accepts bytes. Its own data and its close travel in the other direction.
     WriteFailed,
-    /// The direction is broken for good and the sender has closed its end. The
-    /// receiver must not be told.
+    /// The direction is permanently broken and the sender has closed its end. The receiver must not be notified.
     Broken,
 }
 
@@ -48,7 +45,7 @@ pub(crate) struct Line<'a> {
     pub(crate) timer: &'a Timer,
     pub(crate) cells: &'a DirectionCells,
     pub(crate) bucket: &'a Bucket,
-    /// What the link had counted when the connection was accepted.
+    /// The link's cut counts from when the connection was accepted.
     pub(crate) born: Born,
     /// Makes the jitter of two connections differ.
     pub(crate) seed: u64,
@@ -60,7 +57,7 @@ struct Item {
 }
 
 enum Load {
-    /// Bytes, and their share of the buffer, given back when they are written.
+    /// Bytes, and their share of the buffer, which is released when they are written.
     Bytes(Vec<u8>, OwnedSemaphorePermit),
     Fin,
     Reset,
@@ -73,7 +70,7 @@ impl Line<'_> {
         let _connection = Gauge::enter(&self.cells.connections);
         let end = self.carry_in_order(&mut from, to).await;
         if end == End::Broken {
-            // The sender goes on without an error, and may still be told things.
+            // The sender continues without an error, and may still receive data.
             swallow(&mut from, self.cells).await;
         }
         end
@@ -89,17 +86,16 @@ impl Line<'_> {
         drain.await
     }
 
-    /// Reads until end of stream, error or loss, never more than the buffer
-    /// ahead of `drain`.
+    /// Reads until the end of the stream, an error or a loss. Stays at most one buffer ahead of `drain`.
     async fn fill(&self, from: &mut ReadHalf<'_>, queue: mpsc::UnboundedSender<Item>) {
         let room = Arc::new(Semaphore::new(self.state.borrow().settings.buffer));
         let mut dice = Dice(self.seed);
         let mut scratch = vec![0; READ_SIZE];
         loop {
             let read = from.read(&mut scratch).await;
-            // Stamped before waiting for room: the wait is part of the journey.
+            // Take the time before waiting for buffer space, so that the wait counts toward the delay.
             let settings = self.state.borrow().settings.direction(self.direction);
-            // An item that is due before the one ahead of it leaves right behind it.
+            // An item that is due before its predecessor is written right after it.
             let due = Instant::now() + dice.delay(settings);
             let load = match read {
                 Ok(0) => Load::Fin,
@@ -109,7 +105,7 @@ impl Line<'_> {
                     // At most READ_SIZE + ITEM_OVERHEAD, which fits any buffer.
                     let cost = (length + ITEM_OVERHEAD) as u32;
                     let Ok(share) = Arc::clone(&room).acquire_many_owned(cost).await else {
-                        return; // unreachable: nobody closes this semaphore
+                        return; // unreachable: the semaphore is never closed
                     };
                     if dice.loses(settings) {
                         Load::Reset
@@ -139,7 +135,7 @@ impl Line<'_> {
                     }
                 }
                 Load::Fin => {
-                    // A receiver that is gone has nothing left to be told.
+                    // An error means that the receiver has already closed.
                     let _ = to.shutdown().await;
                     return End::Finished;
                 }
@@ -148,8 +144,7 @@ impl Line<'_> {
         }
     }
 
-    /// The next item, when it is due and the direction is open; `None` as soon
-    /// as the direction is broken for good.
+    /// Waits until the next item is due and the direction is open. Returns `None` as soon as the direction is permanently broken.
     async fn next(
         &self,
         items: &mut mpsc::UnboundedReceiver<Item>,
@@ -157,7 +152,7 @@ impl Line<'_> {
     ) -> Option<Load> {
         let arrival = async {
             let item = items.recv().await;
-            // `fill` ends with Fin or Reset, so the queue never just runs dry.
+            // `fill` always ends with Fin or Reset, so the queue never closes without one of them.
             let due = item.as_ref().map_or_else(Instant::now, |item| item.due);
             self.timer.sleep_until(due).await;
             item.map_or(Load::Reset, |item| item.load)
@@ -171,8 +166,7 @@ impl Line<'_> {
         self.until_open(state).await.then_some(load)
     }
 
-    /// Writes all bytes, no faster than the bandwidth; a black hole stops it
-    /// even in the middle.
+    /// Writes all bytes within the bandwidth limit. A black hole pauses the write even in the middle of a chunk.
     async fn write(
         &self,
         mut bytes: &[u8],
@@ -186,7 +180,7 @@ impl Line<'_> {
             }
             if granted == 0 {
                 granted = self.grant(bytes.len(), state).await;
-                continue; // the wait for it may have been long
+                continue; // check the state again, because the wait may have been long
             }
             tokio::select! {
                 biased;
@@ -204,8 +198,7 @@ impl Line<'_> {
         Ok(())
     }
 
-    /// Waits until the bandwidth has room for some of so many bytes, and tells
-    /// for how many: none when the settings changed meanwhile.
+    /// Waits until the bandwidth limit allows some of `bytes`, and returns how many. Returns 0 if the settings changed meanwhile.
     async fn grant(&self, bytes: usize, state: &mut watch::Receiver<State>) -> usize {
         let settings = state.borrow_and_update().settings;
         let Some(rate) = settings.direction(self.direction).bandwidth else {
@@ -224,9 +217,8 @@ impl Line<'_> {
         }
     }
 
-    /// Waits until the direction carries bytes; false if it never will again.
-    /// When the link ends meanwhile it returns too: the connection is being
-    /// dropped then.
+    /// Waits until the direction is open. Returns false if it is permanently broken. Also returns if the link stops, because the
+    /// connection is then being dropped.
     async fn until_open(&self, state: &mut watch::Receiver<State>) -> bool {
         let is_broken = |state: &State| state.is_broken(self.direction, &self.born);
         let is_open = |state: &State| state.settings.direction(self.direction).cut == Cut::Open;
@@ -235,10 +227,10 @@ impl Line<'_> {
     }
 }
 
-/// Reads until the sender closes its end, and throws everything away.
+/// Reads and discards bytes until the sender closes its end.
 pub(crate) async fn swallow(from: &mut (impl AsyncRead + Unpin), cells: &DirectionCells) {
     let mut scratch = vec![0; READ_SIZE];
-    // An error says the same as the end of the stream: nothing more comes.
+    // Treat an error like the end of the stream.
     while let Ok(length @ 1..) = from.read(&mut scratch).await {
         add(&cells.bytes_in, length);
     }
@@ -278,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_stays_in_its_bounds_and_spreads() {
+    fn jitter_varies_within_its_bounds() {
         let settings = DirectionSettings {
             delay: Duration::from_millis(10),
             jitter: Duration::from_millis(4),
@@ -306,7 +298,7 @@ mod tests {
         assert!(Dice(1).delay(settings) <= MAX_DELAY * 2);
     }
     #[test]
-    fn reads_are_lost_as_often_as_told() {
+    fn reads_are_lost_at_the_configured_rate() {
         let lost = |loss| {
             let settings = DirectionSettings {
                 loss,

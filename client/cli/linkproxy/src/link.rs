@@ -16,12 +16,11 @@ use crate::counters::{Counters, Gauge, LinkCounters, add};
 use crate::settings::{Direction, DirectionSettings, LinkSettings, State};
 use crate::timer::Timer;
 
-/// Most connections a link keeps at a time; further ones are reset as soon as
-/// they are accepted. A client that redials into a black hole cannot use up the
-/// process's file descriptors.
+/// The maximum number of connections of a link. Further connections are reset as soon as they are accepted, so a client that keeps
+/// redialling into a black hole cannot exhaust the file descriptors.
 pub const MAX_CONNECTIONS: usize = 1024;
 
-/// Pause after a failed accept, which is mostly a lack of file descriptors.
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(20);
 
 /// A running link. Dropping it stops it without waiting; see
@@ -82,13 +81,13 @@ impl Link {
         self.target
     }
 
-    /// Changes one direction, at once and for all connections, open ones too.
+    /// Changes one direction immediately, for both open and new connections.
     pub fn set(&self, direction: Direction, settings: DirectionSettings) {
         self.state
             .send_modify(|state| state.set(direction, settings));
     }
 
-    /// The settings in force.
+    /// The current settings.
     pub fn settings(&self) -> LinkSettings {
         self.state.borrow().settings
     }
@@ -102,8 +101,7 @@ impl Link {
     /// free and every task of the link has ended.
     pub async fn shutdown(self) {
         drop(self.state);
-        // The task ends by itself; it failed only if it panicked, and then it
-        // has ended too.
+        // An error means that the task panicked, in which case it has also ended.
         let _ = self.acceptor.await;
     }
 }
@@ -127,12 +125,11 @@ async fn accept(listener: TcpListener, context: Arc<Context>) {
     while connections.join_next().await.is_some() {}
 }
 
-/// Serves the client in a task of its own, or resets it.
+/// Serves the client in its own task, or resets the connection.
 fn admit(client: TcpStream, context: &Arc<Context>, connections: &mut JoinSet<()>) {
     let counters = &context.counters;
     let number = counters.accepted.fetch_add(1, Ordering::Relaxed);
-    // One look: a reset or a break after it differs from what the connection
-    // remembers, and is seen by it.
+    // Read the state only once. Any later reset or half-open cut then changes a count, which the connection detects.
     let state = *context.state.borrow();
     if connections.len() >= MAX_CONNECTIONS || state.settings.is_reset() {
         add(&counters.refused, 1);
@@ -146,7 +143,7 @@ fn admit(client: TcpStream, context: &Arc<Context>, connections: &mut JoinSet<()
     });
 }
 
-/// Returns when the link's handle is gone.
+/// Waits until the link's handle is dropped.
 async fn ended(mut state: watch::Receiver<State>) {
     while state.changed().await.is_ok() {}
 }

@@ -7,17 +7,16 @@ use std::time::Duration;
 /// Default of [`LinkSettings::buffer`]: 4 MiB.
 pub const DEFAULT_BUFFER: usize = 4 << 20;
 
-/// Smallest accepted [`LinkSettings::buffer`]: 128 KiB, one largest read and
-/// some room.
+/// The minimum [`LinkSettings::buffer`]: 128 KiB, which holds the largest read with room to spare.
 pub const MIN_BUFFER: usize = 128 << 10;
 
-/// Longest delay and longest jitter: longer ones count as this one.
+/// The maximum delay and the maximum jitter. Longer values are clamped to it.
 pub const MAX_DELAY: Duration = Duration::from_secs(3600);
 
 /// [`DirectionSettings::loss`] counts in thousandths: at this value, and above it, every read is lost.
 pub const LOSS_MAX: u16 = 1000;
 
-/// One of the two ways through a link.
+/// One of the two directions of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From the client that connected to the target.
@@ -32,32 +31,26 @@ pub enum Cut {
     /// Bytes are carried.
     #[default]
     Open,
-    /// Nothing comes out: no byte, no half-close, no reset. Connections stay
-    /// up, bytes are still accepted and held up to the buffer bound, then the
-    /// sender feels backpressure. After the heal the held bytes come out in
-    /// order, none is lost. While `Forward` is a black hole, new connections
-    /// wait and the target is not dialled.
+    /// No byte, half-close or reset is delivered. Connections stay open. The link holds bytes until its buffer is full, and then
+    /// applies backpressure to the sender. After the cut is healed, all held bytes are delivered in order. While `Forward` is a
+    /// black hole, new connections wait and the target is not dialled.
     Blackhole,
     /// Existing connections are reset at both ends at once, bytes in flight
     /// are lost, and new connections are reset as soon as they are accepted.
     /// One direction in this mode is enough: TCP cannot reset half a
     /// connection.
     Reset,
-    /// The other end is gone without a word. What is read of existing
-    /// connections is thrown away, what they held too, half-closes and resets
-    /// with it, and that stays so after the heal, until both ends have closed
-    /// the connection by themselves: a stream with a hole in it can not go on.
-    /// The other direction is not affected. New connections are accepted and
-    /// are the same for ever; while `Forward` is half-open, the target is not
-    /// dialled for them.
+    /// Simulates a peer that has silently disappeared. On existing connections, all held and future bytes, half-closes and resets
+    /// are discarded. This continues after the cut is healed, until both ends have closed the connection, because a stream with a
+    /// gap cannot resume. The other direction is not affected. New connections are accepted and are permanently broken in the same
+    /// way. While `Forward` is half-open, the target is not dialled for them.
     HalfOpen,
 }
 
 /// Settings of one direction. The default is an open direction without delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectionSettings {
-    /// One-way delay, at most [`MAX_DELAY`]. A change applies to bytes read
-    /// from then on; they never overtake bytes read before.
+    /// The one-way delay, at most [`MAX_DELAY`]. A change applies to bytes that are read after it. They never overtake earlier bytes.
     pub delay: Duration,
     /// Upper bound of an extra delay per read, drawn uniformly from
     /// `0..=jitter`, at most [`MAX_DELAY`]. Order is kept, so a late read also
@@ -65,14 +58,11 @@ pub struct DirectionSettings {
     pub jitter: Duration,
     /// Whether bytes are carried.
     pub cut: Cut,
-    /// Most bytes per second that come out, all connections of the link
-    /// together; `None` for no limit. At most 20 ms' worth of them come out at
-    /// once. The limit stands behind the delay: bytes that wait for it count
-    /// for [`LinkSettings::buffer`].
+    /// The maximum bytes per second, for all connections of the link together, or `None` for no limit. A burst is at most 20 ms'
+    /// worth of bytes. The limit applies after the delay, and bytes that wait for it count toward [`LinkSettings::buffer`].
     pub bandwidth: Option<NonZeroU64>,
-    /// Chance of every read to be lost, in thousandths ([`LOSS_MAX`]). A proxy
-    /// of streams can not leave bytes out, so the connection is lost with them:
-    /// it is reset at both ends when the read would have come out.
+    /// The probability that a read is lost, in thousandths ([`LOSS_MAX`]). A stream proxy cannot skip bytes, so a loss resets both
+    /// ends of the connection at the time when the read would have been delivered.
     pub loss: u16,
 }
 
@@ -124,7 +114,7 @@ impl LinkSettings {
         }
     }
 
-    /// The settings of one direction, to change them.
+    /// The mutable settings of one direction.
     pub fn direction_mut(&mut self, direction: Direction) -> &mut DirectionSettings {
         match direction {
             Direction::Forward => &mut self.forward,
@@ -137,7 +127,7 @@ impl LinkSettings {
     }
 
     pub(crate) fn check(&self) -> io::Result<()> {
-        // The upper bound is what a semaphore of 32-bit requests can count.
+        // The upper bound exists because semaphore requests are 32-bit numbers.
         if self.buffer < MIN_BUFFER || u32::try_from(self.buffer).is_err() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -151,19 +141,18 @@ impl LinkSettings {
     }
 }
 
-/// What the tasks of a link see of it. The link owns the sender: when that is
-/// gone, the link has ended.
+/// The state that a link shares with its tasks. The link owns the sender, so a closed channel means that the link has stopped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct State {
     pub(crate) settings: LinkSettings,
-    /// How often a direction was set to [`Cut::Reset`]: a reset that is lifted
-    /// at once still reaches every connection.
+    /// How many times a direction was set to [`Cut::Reset`]. Counting ensures that even a reset that is lifted immediately reaches
+    /// every connection.
     pub(crate) resets: u64,
-    /// The same for [`Cut::HalfOpen`], for each direction.
+    /// How many times each direction was set to [`Cut::HalfOpen`].
     breaks: [u64; 2],
 }
 
-/// What a link counted when a connection was accepted.
+/// A link's cut counts at the time when a connection was accepted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Born {
     pub(crate) resets: u64,
@@ -188,7 +177,7 @@ impl State {
         }
     }
 
-    /// What a connection remembers that is accepted now.
+    /// The cut counts for a connection that is accepted now.
     pub(crate) fn born(&self) -> Born {
         let broken_at_birth = |direction| {
             let cut = self.settings.direction(direction).cut;
@@ -197,7 +186,7 @@ impl State {
         let [forward, backward] = self.breaks;
         Born {
             resets: self.resets,
-            // Another count than the link's, now and later.
+            // A direction that is already half-open gets a count that never matches the link's count.
             breaks: [
                 forward.wrapping_sub(broken_at_birth(Direction::Forward)),
                 backward.wrapping_sub(broken_at_birth(Direction::Backward)),
@@ -205,7 +194,7 @@ impl State {
         }
     }
 
-    /// Whether a direction of a connection is broken for good.
+    /// Whether a direction of a connection is permanently broken.
     pub(crate) fn is_broken(&self, direction: Direction, born: &Born) -> bool {
         self.breaks[direction as usize] != born.breaks[direction as usize]
     }

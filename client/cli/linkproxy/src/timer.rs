@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-/// The timer in use, if any link lives.
+/// The shared timer, while any link exists.
 static SHARED: Mutex<Weak<Timer>> = Mutex::new(Weak::new());
 
 /// Handle of the timer thread; dropping the last one stops and joins it.
@@ -34,16 +34,15 @@ struct Queue {
     stopped: bool,
 }
 
-/// One waiting task. A cancelled sleep stays in the heap until it is due; a
-/// direction of a connection has at most one sleep that is not cancelled, and
-/// cancels only when the link is set or its connection ends.
+/// One waiting task. A cancelled sleep stays in the heap until it is due. The heap stays small, because each direction of a
+/// connection has at most one active sleep, and cancels it only when the settings change or the connection ends.
 struct Sleeper {
     due: Instant,
     wake: oneshot::Sender<()>,
 }
 
 impl Timer {
-    /// The timer of this process, started when no link holds it yet.
+    /// Returns the process's timer, and starts it if no link holds it yet.
     ///
     /// # Errors
     ///
@@ -125,7 +124,7 @@ impl Inner {
                 }
                 Some(_) => {
                     if let Some(Reverse(sleeper)) = queue.sleepers.pop() {
-                        // A cancelled sleeper no longer listens.
+                        // This fails if the sleep was cancelled.
                         let _ = sleeper.wake.send(());
                     }
                     queue
@@ -135,8 +134,7 @@ impl Inner {
     }
 }
 
-/// Locks; a poisoned lock is taken, because no holder leaves a queue half
-/// changed.
+/// Locks a mutex. Ignores poisoning, because no holder leaves the state half updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -168,7 +166,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sleeps_end_in_order_of_due_and_never_early() {
+    async fn sleeps_end_in_deadline_order_and_never_early() {
         let timer = Timer::start().unwrap();
         let start = Instant::now();
         let (far, near) = (Duration::from_millis(40), Duration::from_millis(5));
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_sleep_wakes_nobody_and_the_thread_ends() {
+    async fn a_cancelled_sleep_wakes_no_task_and_the_thread_ends() {
         let timer = Timer::start().unwrap();
         let hour = Instant::now() + Duration::from_secs(3600);
         let soon = Instant::now() + Duration::from_millis(5);

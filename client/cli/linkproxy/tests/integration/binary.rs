@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 #[test]
-fn it_prints_where_it_listens_delays_and_dies_with_its_stop() {
+fn binary_prints_its_address_delays_traffic_and_stops_on_a_signal() {
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut proxy = Command::new(env!("CARGO_BIN_EXE_hansa-linkproxy"))
         .args(["--listen", "127.0.0.1:0", "--delay-ms", "40"])
@@ -41,7 +41,7 @@ fn it_prints_where_it_listens_delays_and_dies_with_its_stop() {
 }
 
 #[test]
-fn a_wrong_argument_is_named_and_exits_with_2() {
+fn an_invalid_argument_is_reported_with_exit_code_2() {
     let output = Command::new(env!("CARGO_BIN_EXE_hansa-linkproxy"))
         .args(["--listen", "nowhere"])
         .output()

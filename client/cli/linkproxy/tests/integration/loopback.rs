@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long silence is watched where nothing may arrive.
+/// How long a test waits to confirm that nothing arrives.
 const SILENCE: Duration = Duration::from_millis(150);
 
 const BLACKHOLE: DirectionSettings = DirectionSettings {
@@ -76,7 +76,7 @@ impl Bench {
         Self { link, target }
     }
 
-    /// Waits until the link's counters are as told.
+    /// Waits until the link's counters meet a condition.
     async fn until(&self, reached: impl Fn(LinkCounters) -> bool) {
         soon(async {
             while !reached(self.link.counters()) {
@@ -90,8 +90,8 @@ impl Bench {
         TcpStream::connect(self.link.local_addr()).await.unwrap()
     }
 
-    /// The two ends of a new connection through the link, which carries it
-    /// already. No other one may be ending.
+    /// Opens a connection through the link, waits until the link forwards it, and returns both ends. No other connection may be
+    /// closing at the same time.
     async fn pair(&self) -> (TcpStream, TcpStream) {
         let before = self.link.counters().backward.connections;
         let client = self.connect().await;
@@ -166,7 +166,7 @@ async fn a_new_delay_applies_to_open_connections() {
     bench.link.set(Direction::Forward, longer);
     assert_eq!(bench.link.settings().forward, longer);
     assert!(cross(&mut client, &mut target, b"2").await >= Duration::from_millis(120));
-    // Bytes under a shorter delay do not overtake those under the longer one.
+    // Bytes with a shorter delay do not overtake earlier bytes with a longer delay.
     client.write_all(b"3").await.unwrap();
     bench.until(|now| now.forward.bytes_in == 3).await;
     bench.link.set(Direction::Forward, OPEN);
@@ -235,7 +235,7 @@ async fn a_one_way_black_hole_holds_and_delivers_after_the_heal() {
     client.write_all(b"bytes").await.unwrap();
     client.shutdown().await.unwrap();
     assert_silent(&mut target).await;
-    // The other way is open all the time.
+    // The other direction stays open.
     cross(&mut target, &mut client, b"still here").await;
     bench.link.set(Direction::Forward, OPEN);
     let mut read = String::new();
@@ -244,7 +244,7 @@ async fn a_one_way_black_hole_holds_and_delivers_after_the_heal() {
 }
 
 #[tokio::test]
-async fn a_black_hole_pushes_back_and_loses_nothing() {
+async fn a_black_hole_applies_backpressure_and_loses_nothing() {
     let settings = LinkSettings {
         forward: BLACKHOLE,
         buffer: MIN_BUFFER,
@@ -265,7 +265,7 @@ async fn a_black_hole_pushes_back_and_loses_nothing() {
         assert!(sent < 256 << 20, "no backpressure");
     }
     let held = bench.link.counters().forward;
-    // One read may wait for room outside the buffer.
+    // One read may be waiting outside the buffer until there is space.
     assert!(held.bytes_in <= MIN_BUFFER as u64 + (16 << 10), "{held:?}");
     assert_eq!(held.bytes_out, 0);
     bench.link.set(Direction::Forward, OPEN);
@@ -325,7 +325,7 @@ async fn each_reset_lifted_at_once_still_ends_connections() {
     }
 }
 
-/// A direction that carries so many bytes a second.
+/// A direction that is limited to this many bytes per second.
 fn limited(bytes: u64) -> DirectionSettings {
     DirectionSettings {
         bandwidth: NonZeroU64::new(bytes),
@@ -351,18 +351,18 @@ async fn a_bandwidth_is_exact_and_shared_by_the_connections_of_its_direction() {
     let crossed: Vec<_> = soon(crossings.join_all()).await;
     let took = start.elapsed();
     println!("200 kB at 200 kB/s in {took:?}, each connection in {crossed:?}");
-    // 20 ms' worth may come out at once.
+    // A burst of 20 ms' worth of bytes is allowed.
     assert!(took >= Duration::from_millis(980), "{took:?}");
     assert!(took < Duration::from_secs(10), "{took:?}");
     bench.until(|now| now.open == 0).await;
-    // The way back has no limit.
+    // The backward direction has no limit.
     let (mut client, mut target) = bench.pair().await;
     let back = cross(&mut target, &mut client, &vec![7; 10 * SIZE]).await;
     assert!(back < Duration::from_secs(5), "{back:?}");
 }
 
 #[tokio::test]
-async fn a_slow_link_drips_and_lets_go_when_the_limit_is_lifted() {
+async fn a_slow_link_delivers_steadily_and_speeds_up_when_the_limit_is_lifted() {
     const SIZE: usize = 40_000;
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
@@ -379,7 +379,7 @@ async fn a_slow_link_drips_and_lets_go_when_the_limit_is_lifted() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_limit_that_was_lifted() {
+async fn lifting_a_limit_releases_all_waiting_connections() {
     const CONNECTIONS: usize = 90;
     let bench = Bench::start(LinkSettings {
         forward: limited(1),
@@ -395,7 +395,7 @@ async fn nobody_waits_for_a_limit_that_was_lifted() {
     bench
         .until(|now| now.forward.bytes_in == CONNECTIONS as u64)
         .await;
-    // A second each: the last one's turn would be later than anybody here is patient.
+    // At the old limit, each byte takes a second, so the last connection would exceed the test's timeout.
     bench.link.set(Direction::Forward, OPEN);
     soon(async {
         for (_, target) in &mut pairs {
@@ -406,14 +406,14 @@ async fn nobody_waits_for_a_limit_that_was_lifted() {
 }
 
 #[tokio::test]
-async fn a_half_open_direction_stays_black_after_the_heal_and_the_other_does_not() {
+async fn only_the_half_open_direction_stays_broken_after_the_heal() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
-    // What a black hole holds is lost too.
+    // The bytes that a black hole holds are also lost.
     bench.link.set(Direction::Forward, BLACKHOLE);
     client.write_all(b"held").await.unwrap();
     bench.until(|now| now.forward.bytes_in == 4).await;
-    // Lifted at once it is still for ever.
+    // The connection stays broken even if the cut is lifted immediately.
     bench.link.set(Direction::Forward, HALF_OPEN);
     bench.link.set(Direction::Forward, OPEN);
     client.write_all(b"lost").await.unwrap();
@@ -427,7 +427,7 @@ async fn a_half_open_direction_stays_black_after_the_heal_and_the_other_does_not
 }
 
 #[tokio::test]
-async fn a_half_open_direction_never_pushes_back() {
+async fn a_half_open_direction_never_applies_backpressure() {
     let bench = Bench::start(LinkSettings {
         buffer: MIN_BUFFER,
         ..LinkSettings::default()
@@ -435,20 +435,20 @@ async fn a_half_open_direction_never_pushes_back() {
     .await;
     let (mut client, mut target) = bench.pair().await;
     bench.link.set(Direction::Backward, HALF_OPEN);
-    // More than the kernel's buffers and the link's hold.
+    // This is more than the buffers of the kernel and the link can hold.
     soon(target.write_all(&vec![7; 64 << 20])).await.unwrap();
     assert_silent(&mut client).await;
     assert_eq!(bench.link.counters().backward.bytes_out, 0);
 }
 
 #[tokio::test]
-async fn each_end_of_a_half_open_connection_gives_up_by_itself() {
+async fn each_end_of_a_half_open_connection_must_close_independently() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (client, mut target) = bench.pair().await;
     bench.link.set(Direction::Forward, HALF_OPEN);
     drop(client);
     bench.until(|now| now.forward.connections == 0).await;
-    // It is not told that the client is gone, not even by an answer to what it sends.
+    // The target does not learn that the client has closed, even when it sends data.
     target.write_all(b"are you there?").await.unwrap();
     assert_silent(&mut target).await;
     target.write_all(b"hello?").await.unwrap();
@@ -459,7 +459,7 @@ async fn each_end_of_a_half_open_connection_gives_up_by_itself() {
 }
 
 #[tokio::test]
-async fn a_connection_made_while_half_open_is_accepted_and_swallowed_for_ever() {
+async fn a_connection_made_while_half_open_is_accepted_but_stays_broken() {
     let bench = Bench::start(LinkSettings {
         forward: HALF_OPEN,
         ..LinkSettings::default()
@@ -476,7 +476,7 @@ async fn a_connection_made_while_half_open_is_accepted_and_swallowed_for_ever() 
     assert!(dialled.is_err(), "the target was dialled");
     drop(client);
     bench.until(|now| now.open == 0).await;
-    // The other way round the target hears everything and is never heard.
+    // With the backward direction half-open, the target receives everything, but its replies are discarded.
     bench.link.set(Direction::Backward, HALF_OPEN);
     let (mut client, mut target) = bench.pair().await;
     bench.link.set(Direction::Backward, OPEN);
@@ -500,7 +500,7 @@ async fn a_reset_ends_half_open_connections_too() {
 }
 
 #[tokio::test]
-async fn a_lost_read_takes_its_connection_with_it() {
+async fn a_lost_read_resets_its_connection() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
     let lossy = DirectionSettings {
@@ -535,7 +535,7 @@ async fn a_half_closed_connection_still_carries_the_answer() {
 }
 
 #[tokio::test]
-async fn a_reset_of_one_end_reaches_the_other_and_not_through_a_black_hole() {
+async fn a_reset_reaches_the_other_end_except_through_a_black_hole() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (client, mut target) = bench.pair().await;
     bench.link.set(Direction::Forward, BLACKHOLE);
@@ -554,7 +554,7 @@ async fn without_a_target_connections_close_at_once_and_work_when_it_is_up() {
     let link = Link::start(local(), address, delays(50, 50)).await.unwrap();
     let mut early = TcpStream::connect(link.local_addr()).await.unwrap();
     let mut nothing = Vec::new();
-    // Closed or reset, both say "nobody there".
+    // Both a close and a reset indicate that there is no target.
     let ended = soon(early.read_to_end(&mut nothing)).await;
     assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     assert_eq!(link.counters().refused, 1);
@@ -631,7 +631,7 @@ async fn shutdown_ends_every_task_and_frees_the_port() {
     let before = tasks();
     let bench = Bench::start(delays(3_000_000, 0)).await;
     let (mut client, mut target) = bench.pair().await;
-    // In the line for most of an hour, so the shutdown cuts a sleep short.
+    // These bytes are delayed for most of an hour, so the shutdown must interrupt a sleep.
     client.write_all(b"late").await.unwrap();
     assert!(tasks() > before);
     let address = bench.link.local_addr();
