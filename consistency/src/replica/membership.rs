@@ -55,31 +55,31 @@ use self::rejoin::{lost, start, stores};
 use super::pending::JobId;
 use super::{Opened, Replica, Standing};
 
-/// Who counts, as far as this node knows, and whether it does itself. The rest of the replica may only look.
+/// The state of the membership protocols, including this node's own state. The rest of the replica accesses it only through methods.
 #[derive(Debug)]
 pub(super) struct Membership {
     configuration: Option<Arc<Configuration>>,
-    /// The newest format that every node was heard to read.
+    /// The newest stored format that all nodes have reported they can read.
     format: u64,
     deciding: chain::ConfigurationConsensus,
     sealer: seal::Sealer,
-    /// Messages under a later configuration.
+    /// Deferred messages from a configuration version that this node does not know yet.
     early: Vec<Envelope>,
     moving: moving::MigrationState,
     transfers: transfer::stage::Transfers,
     silence: absence::UnresponsivePeers,
     standing: Standing,
-    /// The store sequence at open, or at the open of the first start before that peers did not answer either:
-    /// peers that saw more know that the store lost something.
+    /// The store sequence when the store was opened. After consecutive unconfirmed starts, this is the value from the first of them. A peer
+    /// that saw a higher value proves that the store lost data.
     opened_sequence: u64,
-    /// The highest one that a peer has said to have seen of an earlier start.
+    /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
-    /// Whether the start before, if any, was answered.
+    /// Whether peers confirmed the previous start, if there was one.
     opened_sure: bool,
     opened_newest: Hlc,
-    /// Requests that wait until it is known whether the own log may be gone on with.
+    /// Requests that wait until the node knows whether it can continue its logs.
     held_back: start::DeferredRequests,
-    /// How far it has come back, if it has lost data.
+    /// The progress of recovery, if this node has lost data.
     loss: Option<lost::LossRecovery>,
     unrecoverable: lost::unrecoverable::UnrecoverableShards,
     evicted: stores::EvictionState,
@@ -88,7 +88,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// At a start. It takes its part out of what was stored.
+    /// Builds the state at startup, taking the membership fields from `stored`.
     pub(super) fn open(
         stored: &mut start::StoredState,
         configuration: Option<Arc<Configuration>>,
@@ -123,8 +123,8 @@ impl Membership {
         &self.standing
     }
 
-    /// The clock of the newest own entry that the store held at open. A store that lost its end is an earlier state of all shards
-    /// together: what was written before that entry is here.
+    /// The timestamp of the newest entry of this node in the store when it was opened. A store that lost its latest writes is still an
+    /// earlier state of all shards together, so it has everything written before that entry.
     pub(super) fn opened_newest(&self) -> Hlc {
         self.opened_newest
     }
@@ -141,7 +141,7 @@ impl Membership {
         &self.deciding
     }
 
-    /// A peer has started anew.
+    /// Handles the restart of a peer.
     pub(super) fn hear_start(&mut self, of: NodeId) {
         self.deciding.forget_acceptance(of);
     }
@@ -150,35 +150,35 @@ impl Membership {
         &self.evicted
     }
 
-    /// The messages that had to wait for a later configuration.
+    /// Takes the messages that were deferred until a later configuration version.
     pub(super) fn take_early(&mut self) -> Vec<Envelope> {
         std::mem::take(&mut self.early)
     }
 
-    /// A job is served again when peers have answered, or a later stage is known.
+    /// Defers a job until peers have confirmed the store, or until a later stage is known.
     pub(super) fn hold_back(&mut self, id: JobId) {
         self.held_back.jobs.insert(id);
     }
 
-    /// No write waits for what peers saw of earlier starts.
+    /// Stops writes from waiting for the startup check.
     #[cfg(test)]
     pub(super) fn expect_no_answers(&mut self) {
         self.held_back.until = std::time::Duration::ZERO;
     }
 
-    /// A job has ended.
+    /// Removes a finished job from the deferred jobs.
     pub(super) fn forget(&mut self, id: JobId) {
         self.held_back.jobs.remove(&id);
     }
 }
 
 impl Replica {
-    /// Whether this node remembers every vote that it gave.
+    /// Whether this node may vote, which requires that it remembers all its earlier votes.
     pub(crate) fn votes(&self) -> bool {
         self.membership.standing == Standing::Voting
     }
 
-    /// Whether it has lost data, and does not vote again yet.
+    /// Whether this node has lost data and has not been readmitted yet.
     pub(crate) fn is_lost(&self) -> bool {
         self.membership.standing == Standing::Lost
     }

@@ -31,35 +31,35 @@ use crate::replica::step::Turn;
 /// Bytes of conflicts that one step checks for departed keyspaces. The limit keeps the step short.
 const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
-/// What of the conflict log is in memory.
+/// The in-memory state of the conflict log.
 #[derive(Clone, Debug)]
 pub(crate) struct ConflictLog {
-    /// What is stored.
+    /// A copy of the stored extent.
     extent: ConflictLogExtent,
-    /// The oldest was not found before this.
+    /// A lower bound on the time at which the oldest conflict was found.
     oldest: Hlc,
-    /// Conflicts found since the start.
+    /// The number of conflicts found in each keyspace since startup.
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
-    /// As much as it may hold.
+    /// The size limit of the log.
     bytes_max: u64,
     /// The keyspaces whose conflicts are being dropped, and the number of the next conflict to examine.
     departed: BTreeSet<KeyspaceId>,
     swept: u64,
 }
 
-/// From where to where it goes.
+/// The range of conflict numbers in the log, and the log's size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct ConflictLogExtent {
-    /// The number of the oldest conflict, or of one before it that is gone.
+    /// The number of the oldest conflict, or of an earlier conflict that has been dropped.
     first: u64,
-    /// The number that the next one gets.
+    /// The number to assign to the next conflict.
     next: u64,
-    /// Of all that are kept.
+    /// The total size of the stored conflicts.
     bytes: u64,
 }
 
 impl Maintenance {
-    /// Keeps a conflict that was found between two states.
+    /// Records a conflict between the two states in `met`.
     pub(crate) fn keep_conflict(
         &mut self,
         turn: &mut Turn<'_>,
@@ -71,7 +71,7 @@ impl Maintenance {
 }
 
 impl Replica {
-    /// Drops what the conflict log need not keep any more.
+    /// Drops conflicts that exceed the size or age limit, or whose keyspace has left this region.
     pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.conflicts.shorten(turn);
         let departed = self.departed_keyspaces();
@@ -98,7 +98,7 @@ impl Replica {
 }
 
 impl ConflictLog {
-    /// Takes up what an earlier start left. One that can not be read begins anew: nothing rests on it.
+    /// Loads the stored extent. If it is unreadable, the log starts empty, which is safe because no protocol depends on the log.
     pub(crate) fn load(reader: &dyn Reader) -> ConflictLog {
         let stored = reader.get(Family::Ledger, layout::CONFLICT_LOG);
         let extent = stored
@@ -115,7 +115,7 @@ impl ConflictLog {
         }
     }
 
-    /// Adds a conflict of two writes.
+    /// Records a conflict between two writes.
     fn keep(&mut self, turn: &mut Turn<'_>, conflict: &Conflict, writes: [&State; 2]) {
         let row = &conflict.row;
         let Some((node, hlc)) = conflict.loser.stamp().and_then(written) else {
@@ -123,7 +123,7 @@ impl ConflictLog {
         };
         let known = last(turn, row, node);
         if known.is_some_and(|(_, lost)| lost.stamp().is_some_and(|lost| lost.hlc >= hlc)) {
-            // It comes again, or after the one that replaced it.
+            // This conflict is a duplicate, or arrived after the conflict that replaced it.
             return;
         }
         for write in writes {
@@ -140,7 +140,7 @@ impl ConflictLog {
         self.shorten(turn);
     }
 
-    /// What a write's node had lost before did not lose if the node itself had replaced it with this write.
+    /// Drops the last conflict that this write's node lost, if the write itself replaces the losing value.
     fn drop_replaced(&mut self, turn: &mut Turn<'_>, row: &Row, write: &State) {
         let writer = write.stamp().and_then(written);
         if let Some((number, lost)) = writer.and_then(|(node, _)| last(turn, row, node))
@@ -150,7 +150,7 @@ impl ConflictLog {
         }
     }
 
-    /// Drops the oldest conflicts that are too many or too old, some at once.
+    /// Drops a bounded number of the oldest conflicts while the log exceeds its size or age limit.
     fn shorten(&mut self, turn: &mut Turn<'_>) {
         let now = Hlc::from_ms(turn.now.wall_ms);
         let young = |found: Hlc| found.plus_ms(CONFLICT_LOG_AGE_MS) > now;
@@ -208,9 +208,9 @@ impl ConflictLog {
         turn.store(Family::Ledger, layout::CONFLICT_LOG.into(), &self.extent);
     }
 
-    /// Takes one out, with its place under its row if that is still its own.
+    /// Deletes a conflict, and the row's index entry if that still points to this conflict.
     fn drop_conflict(&mut self, turn: &mut Turn<'_>, number: u64) {
-        // One that is damaged stays counted until the conflict log is empty.
+        // The size of a damaged conflict stays counted until the conflict log is empty.
         if let Some((conflict, bytes)) = read(turn, number) {
             self.extent.bytes = self.extent.bytes.saturating_sub(bytes);
             if let Some((node, _)) = conflict.loser.stamp().and_then(written) {
@@ -224,7 +224,7 @@ impl ConflictLog {
     }
 }
 
-/// The node that took an eventual write, and when. Strong writes lose to none that has not seen them.
+/// The node that accepted an eventual write, and the write's timestamp. `None` for a strong write, which never loses to a concurrent write.
 fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
     match stamp.tag {
         Tag::Entry(dot) => Some((dot.origin.node, stamp.hlc)),
@@ -232,14 +232,14 @@ fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
     }
 }
 
-/// The last conflict that a node's write of a row lost: its number and the loser.
+/// The number and the losing state of the last conflict that a node's write to a row lost.
 fn last(turn: &Turn<'_>, row: &Row, node: NodeId) -> Option<(u64, State)> {
     let number = turn.load::<u64>(Family::Ledger, &layout::conflict_of(row, node));
     let number = number.ok().flatten()?;
     Some((number, read(turn, number)?.0.loser))
 }
 
-/// A conflict and its length as stored. One that is damaged is as good as gone.
+/// A conflict and its stored size. A damaged conflict is treated as missing.
 fn read(turn: &Turn<'_>, number: u64) -> Option<(Conflict, u64)> {
     let record = turn.get(Family::Ledger, &layout::conflict(number));
     let record = record.ok().flatten()?;
@@ -276,7 +276,6 @@ mod tests {
     use crate::port::Damaged;
     use crate::version::{Dot, Origin};
 
-    /// An empty store.
     struct EmptyStore;
 
     impl Reader for EmptyStore {
@@ -307,7 +306,7 @@ mod tests {
         State::register(stamp, Some(vec![node as u8; bytes].into()))
     }
 
-    /// At this time two nodes' writes of a row meet; the first one's value has so many bytes and loses.
+    /// Records a conflict between the writes of two nodes. The first node's value has `bytes` bytes and loses.
     fn meet(conflicts: &mut ConflictLog, turn: &mut Turn<'_>, key: u64, bytes: usize) {
         let ms = turn.now.wall_ms;
         let row = Row::new(KeyspaceId(0), 1, &key.to_be_bytes(), b"", None).unwrap();
@@ -328,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_there_are_too_many() {
+    fn the_oldest_conflicts_are_dropped_at_the_size_limit() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
         conflicts.bytes_max = 10_000;
         let mut turn = Turn::new(at(1000), &EmptyStore);
@@ -339,7 +338,7 @@ mod tests {
         let all = kept(&turn, 0..50);
         assert_eq!(all, (50 - all.len() as u64..50).collect::<Vec<_>>());
         assert!((9..=11).contains(&all.len()), "{all:?}");
-        // One large value takes the place of many, and the same key may lose again.
+        // One large value displaces many small ones, and the same key can lose again.
         meet(&mut conflicts, &mut turn, 0, 9_000);
         assert_eq!(kept(&turn, 0..51), [50]);
     }
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_they_are_too_old() {
+    fn the_oldest_conflicts_are_dropped_at_the_age_limit() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
         let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);

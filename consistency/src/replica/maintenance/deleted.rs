@@ -21,18 +21,18 @@ use crate::replica::maintenance::Maintenance;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::range_behind;
 
-/// Where a replica looks for deleted rows.
+/// The state of the search for tombstones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TombstoneSearch {
-    /// Shards with rows that are deleted or end by themselves, by the moment since which the first of them may hold nothing.
+    /// The shards that have deleted or expiring rows, ordered by the earliest time of a deletion or expiry in the shard.
     deleted: BTreeSet<(Hlc, ShardId)>,
-    /// The last of those that was looked at.
+    /// The last entry of `deleted` that the search visited.
     passed: Option<(Hlc, ShardId)>,
-    /// The last row looked at.
+    /// The last row that the search visited.
     pub(crate) seen: Option<(ShardId, Bytes)>,
-    /// Behind which row it found the last ones, and how often it has gone back there.
+    /// The key after which the last batch of tombstones was found, and how often that batch has been retried.
     batch: (Option<(ShardId, Bytes)>, u8),
-    /// Votes on some of those were brought in order since: they are worth another look.
+    /// Whether votes on rows of that batch have been fixed since, which makes a retry worthwhile.
     pub(crate) helped: bool,
 }
 
@@ -41,11 +41,11 @@ pub(crate) type DeletedRows = Vec<(Row, Record)>;
 /// Deleted rows of a shard.
 type DeletedInShard = (ShardId, DeletedRows);
 
-/// Deleted rows among those looked at, and the last of these; `None` at the end.
+/// The deleted rows among the scanned rows, and the key of the last scanned row (`None` at the end of the shard).
 type DeletedRowsPage = (DeletedRows, Option<Bytes>);
 
 impl Maintenance {
-    /// The first deletion in a shard is an earlier one than `before`.
+    /// Moves a shard's earliest deletion time from `before` to the earlier time `since`.
     pub(crate) fn note_deleted(&mut self, shard: ShardId, before: Option<Hlc>, since: Hlc) {
         let deleted = &mut self.collection.search.deleted;
         if let Some(before) = before {
@@ -56,8 +56,8 @@ impl Maintenance {
 }
 
 impl Replica {
-    /// Goes back to the rows found last, if they can be forgotten now.
-    pub(crate) fn look_again(&mut self) {
+    /// Rewinds the search to the last batch, if its rows may have become collectable.
+    pub(crate) fn retry_tombstone_batch(&mut self) {
         let TombstoneSearch {
             seen,
             batch: (batch, tries),
@@ -73,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// Looks at the next rows of the shards that have deleted ones, until some were deleted long enough ago.
+    /// Continues to scan the shards that have deleted rows, until it finds tombstones that are old enough or uses up its budget.
     pub(crate) fn find_tombstones(
         &mut self,
         turn: &Turn<'_>,
@@ -85,7 +85,7 @@ impl Replica {
                 break;
             };
             let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
-            // Also a shard without rows takes a search of the store, and after a start all that were ever written are due.
+            // Even an empty shard costs a store lookup, and after a restart every shard that was ever written is due.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
             let last = last.filter(|_| !self.rules.broken(Mutant::TombstoneSearchEndsAfterBatch));
             self.maintenance.collection.search.seen = last.map(|last| (shard, last));
@@ -111,7 +111,7 @@ impl Replica {
         search.seen.clone().into_iter().chain(next).collect()
     }
 
-    /// The next shard in which something was deleted long enough ago, if it is this replica's turn to lead there.
+    /// The next shard that has a sufficiently old deletion and in which it is this replica's turn to lead.
     fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
         let before = turn.now.oldest_kept(self.retention.deleted);
         for _ in 0..self.batches.tombstone_search_shards {
@@ -137,7 +137,7 @@ impl Replica {
         None
     }
 
-    /// Looks at the rows of one shard behind `after`: the tombstones among them, and the last row, or `None` at the end.
+    /// Scans a shard's rows after the key `after`. Returns the tombstones and the last scanned key, which is `None` at the end.
     fn find_in(
         &mut self,
         turn: &Turn<'_>,
@@ -147,17 +147,17 @@ impl Replica {
     ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
         if !self.may_collect(turn.now, shard) {
-            // Somebody went away. The rest of the shard is for another time.
+            // A replica has become unavailable. A later search covers the rest of the shard.
             self.note_deleted(shard, Hlc::ZERO);
             return Ok((rows, None));
         }
         if after.is_empty() {
-            // Those that are found, or are too young, note it again.
+            // The scan registers the shard again if it finds any tombstone, including one that is too recent.
             self.forget_deleted(shard);
         }
         let before = turn.now.oldest_kept(self.retention.deleted);
         let mut first: Option<Hlc> = None;
-        let looked = look_at_rows(turn, shard, &after, room, &mut |row, record| {
+        let looked = visit_rows(turn, shard, &after, room, &mut |row, record| {
             if let Some(since) = record.ends()
                 && record.state.strong_version() <= COLLECTED_VERSION_MAX
             {
@@ -168,7 +168,7 @@ impl Replica {
             }
             rows.len() < self.batches.collected_rows
         });
-        // Behind a damaged row there may be more of them.
+        // There may be more tombstones after a damaged row.
         let first = first.or(looked.is_err().then_some(Hlc::ZERO));
         if let Some(first) = first {
             self.note_deleted(shard, first);
@@ -176,7 +176,7 @@ impl Replica {
         Ok((rows, looked?))
     }
 
-    /// Whether all replicas of a shard are there and stay, so that something can be forgotten.
+    /// Whether tombstones can be collected in a shard: all its replicas are available, and the shard is not moving.
     pub(super) fn may_collect(&self, now: Now, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
@@ -202,8 +202,8 @@ impl Replica {
         }
     }
 
-    /// Whether it is this replica's turn to lead: one after the other, by their clocks. Where those differ two lead, which does no
-    /// harm, but takes longer.
+    /// Whether it is this replica's turn to lead. Replicas take turns by wall time. With clock skew two can lead at once, which is safe but
+    /// slower.
     fn leads(&self, now: Now, shard: ShardId) -> bool {
         let nodes = self.shards.get(&shard).into_iter();
         let nodes = nodes.flat_map(|held| held.holders().nodes());
@@ -214,8 +214,9 @@ impl Replica {
     }
 }
 
-/// Shows a shard's rows behind `after` while there is room and `go_on` says so; the last one shown, or `None` at the end.
-fn look_at_rows(
+/// Visits a shard's rows after the key `after`, until the budget is used up or the callback returns `false`. Returns the last visited key,
+/// or `None` at the end of the shard.
+fn visit_rows(
     turn: &Turn<'_>,
     shard: ShardId,
     after: &Bytes,

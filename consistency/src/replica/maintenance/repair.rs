@@ -53,22 +53,22 @@ use pace::Pace;
 use pass::{ComparisonId, Pass, PassTask, SentRow, hash_of};
 pub use progress::{PairProgress, RepairProgress};
 
-/// What a replica compares, and how far it is.
+/// The state of repair on one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// What is still to be compared.
+    /// The sweep in progress, with its remaining comparisons.
     sweep: Option<Sweep>,
-    /// How often that was begun.
+    /// The number of full sweeps started since startup.
     begun: u64,
-    /// When everything is compared next; not known before the first heartbeat.
+    /// When the next full sweep starts. Unknown until the first round of maintenance.
     next_at: Option<Duration>,
-    /// When the last comparison of everything ended.
+    /// When the last full sweep ended.
     ended_at: Option<Duration>,
     /// Comparisons that this replica leads, by number.
     led: BTreeMap<u64, LeaderComparison>,
-    /// Those in which it takes part, by who leads them and number.
+    /// Comparisons that this replica follows, by leader and number.
     answered: BTreeMap<(NodeId, u64), FollowerComparison>,
-    /// Rows to be read, in turns.
+    /// The row scans in progress. They advance in round-robin order.
     passes: VecDeque<Pass>,
     /// Whether the timer for the next step is set.
     stepping: bool,
@@ -77,43 +77,43 @@ pub(crate) struct Repairs {
     damaged: DamagedRows,
 }
 
-/// Shards that are compared one after the other.
+/// A queue of comparisons.
 #[derive(Debug)]
 struct Sweep {
-    /// Whether they are all that there are.
+    /// Whether the sweep covers all shards.
     whole: bool,
-    /// Whether somebody waits for it.
+    /// Whether the sweep runs at the fastest pace, for example because an operator is waiting.
     urgent: bool,
     left: VecDeque<PendingComparison>,
 }
 
-/// Shards that are still to be compared.
+/// A comparison that has not started yet.
 #[derive(Debug)]
 struct PendingComparison {
     with: NodeId,
     shards: Vec<ShardId>,
-    /// Whether what differs is made equal; else it is only counted.
+    /// Whether differing rows are repaired. Otherwise they are only counted.
     mend: bool,
-    /// How often that was put off.
+    /// How often the comparison has been postponed.
     tries: u8,
-    /// Not before.
+    /// The earliest time at which it may start.
     at: Duration,
 }
 
-/// Rows as a sketch.
+/// A sketch, and the number of rows that it covers.
 #[derive(Debug)]
 struct Sketch {
     rows: u64,
     symbols: Symbols,
 }
 
-/// When who is silent is given up.
+/// The deadline after which a comparison with an unresponsive peer is abandoned.
 #[derive(Clone, Copy, Debug)]
 struct ComparisonTimeout {
     begun: Duration,
-    /// Not while rows are read here.
+    /// `None` while this replica is scanning its own rows.
     until: Option<Duration>,
-    /// The part of the wait that is for the peer to read its rows.
+    /// The additional time allowed for the peer to scan its rows.
     reading: Duration,
 }
 
@@ -126,7 +126,7 @@ impl ComparisonTimeout {
         }
     }
 
-    /// The other one has the word. It may read slower.
+    /// Starts waiting for the peer, which may scan its rows more slowly than this replica.
     fn wait(&mut self, now: Duration) {
         let silent = Duration::from_millis(REPAIR_SILENT_MS);
         self.reading = 4 * (now - self.begun);
@@ -149,12 +149,12 @@ struct LeaderComparison {
     tries: u8,
     patience: ComparisonTimeout,
     ours: Option<Sketch>,
-    /// What came while the own rows were still being read.
+    /// The peer's symbols, if they arrived during the local scan.
     theirs: Option<Sketch>,
     difference: Difference,
-    /// What the symbols of the difference count.
+    /// The count of each symbol of the difference.
     counts: Vec<u8>,
-    /// Whether rows are still to be sent, and to come.
+    /// Whether rows remain to be sent (`sending`) or received (`getting`).
     sending: bool,
     getting: bool,
 }
@@ -166,7 +166,7 @@ struct FollowerComparison {
     shards: Vec<ShardId>,
     urgent: bool,
     patience: ComparisonTimeout,
-    /// Once all rows were read, until they are to be sent.
+    /// Set from the end of the scan until the leader requests rows.
     sketch: Option<Sketch>,
 }
 
@@ -179,17 +179,17 @@ impl Maintenance {
     }
 }
 
-/// Everything is compared, again and again.
+/// Scheduling comparisons.
 impl Replica {
-    /// Somebody asks to compare everything with every peer now, and whether to make equal what differs.
+    /// Handles an operator's request to compare all shards with all peers now. With `mend`, differing rows are also repaired.
     pub(crate) fn on_repair_wanted(&mut self, turn: &mut Turn<'_>, mend: bool) {
         self.begin_sweep(turn.now.monotonic, mend, true);
-        self.lead_some(turn);
+        self.start_comparisons(turn);
     }
 
     pub(crate) fn begin_sweep(&mut self, now: Duration, mend: bool, urgent: bool) {
         let me = self.me.node;
-        // Of two nodes one leads, unless somebody waits for what this one finds.
+        // In each pair of nodes, the one with the lower ID leads. An urgent sweep compares with all peers.
         let with = self.peers.iter().filter(|(node, _)| urgent || **node > me);
         let with: Vec<(NodeId, Vec<ShardId>)> = with
             .map(|(node, peer)| (*node, peer.shared.clone()))
@@ -219,7 +219,7 @@ impl Replica {
         });
     }
 
-    /// A row came that can not be taken as it was read: its shard is compared again soon.
+    /// Schedules another comparison of a shard soon, because a received row was too old to merge.
     fn compare_again(&mut self, now: Duration, with: NodeId, shard: ShardId) {
         let sweep = self.maintenance.repairs.sweep.get_or_insert_with(|| Sweep {
             whole: false,
@@ -233,14 +233,14 @@ impl Replica {
             tries: 0,
             at: now + Duration::from_millis(REPAIR_AGAIN_MS),
         };
-        // Once for all rows that came so, and not behind all other shards, which may take hours.
+        // Queue it once for all such rows, and ahead of the other shards, which may take hours.
         let same =
             |it: &PendingComparison| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
         sweep.left.retain(|it| !same(it));
         sweep.left.push_front(again);
     }
 
-    /// Splits shards into those that are compared together.
+    /// Splits shards into groups, one for each comparison.
     fn together(&self, shards: &[ShardId]) -> Vec<Vec<ShardId>> {
         let mut all: Vec<Vec<ShardId>> = Vec::new();
         let mut entries = 0;
@@ -258,7 +258,7 @@ impl Replica {
         all
     }
 
-    /// Once in a while: begins what is due, and gives up who is silent.
+    /// Runs periodically to start the comparisons that are due and abandon those whose peer is unresponsive.
     pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let repairs = &mut self.maintenance.repairs;
@@ -296,11 +296,11 @@ impl Replica {
             self.begin_sweep(now, true, false);
         }
         self.fetch_damaged(turn);
-        self.lead_some(turn);
+        self.start_comparisons(turn);
     }
 
-    /// Begins comparisons, as many as may be under way.
-    fn lead_some(&mut self, turn: &mut Turn<'_>) {
+    /// Starts pending comparisons, up to the concurrency limit.
+    fn start_comparisons(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         while self.maintenance.repairs.led.len() < REPAIRS_AT_ONCE
             && let Some(sweep) = &mut self.maintenance.repairs.sweep
@@ -322,7 +322,7 @@ impl Replica {
             let answers = self.peers.get(&left.with);
             let answers = answers.is_some_and(|peer| peer.reachable(now) && !peer.lost);
             if !answers || !self.may_compare(&left.shards) {
-                self.put_off(now, left);
+                self.postpone_comparison(now, left);
                 continue;
             }
             let PendingComparison {
@@ -364,11 +364,12 @@ impl Replica {
             };
             self.maintenance.repairs.led.insert(number, led);
             self.read_rows(turn, pass);
-            self.say_repair(turn, with, ask);
+            self.send_repair_message(turn, with, ask);
         }
     }
 
-    /// A short number of which no late word is to be expected. Of two nodes that both lead, one has even ones.
+    /// Picks a short comparison number at random, so that a delayed message is unlikely to match it. In each pair of nodes, one uses even
+    /// numbers and the other odd numbers.
     fn free_number(&mut self, with: NodeId) -> u64 {
         let odd = u64::from(self.me.node > with);
         loop {
@@ -379,7 +380,7 @@ impl Replica {
         }
     }
 
-    /// Whether all of these shards is here that is known to be.
+    /// Whether these shards can be compared: this node is not recovering lost data, and none of them is moving or being copied.
     fn may_compare(&self, shards: &[ShardId]) -> bool {
         !self.is_lost() && shards.iter().all(|it| self.is_at_rest(*it))
     }
@@ -388,8 +389,8 @@ impl Replica {
         shards.iter().map(|shard| self.applied_in(*shard)).sum()
     }
 
-    /// A comparison that can not be made now has its turn again later.
-    fn put_off(&mut self, now: Duration, left: PendingComparison) {
+    /// Postpones a comparison that cannot run now, unless it has used up its attempts.
+    fn postpone_comparison(&mut self, now: Duration, left: PendingComparison) {
         let sweep = self.maintenance.repairs.sweep.as_mut();
         if let Some(sweep) = sweep.filter(|_| left.tries < REPAIR_TRIES_MAX) {
             sweep.left.push_back(PendingComparison {
@@ -400,7 +401,7 @@ impl Replica {
         }
     }
 
-    /// The same of one that has begun.
+    /// Abandons a comparison in progress, and postpones it.
     fn give_up(&mut self, now: Duration, number: u64) {
         if let Some(led) = self.maintenance.repairs.led.remove(&number) {
             let passes = &mut self.maintenance.repairs.passes;
@@ -412,14 +413,14 @@ impl Replica {
                 tries: led.tries,
                 at: now,
             };
-            self.put_off(now, left);
+            self.postpone_comparison(now, left);
         }
     }
 }
 
-/// Rows are read.
+/// Scanning rows.
 impl Replica {
-    /// Rows have to be read, a few at a time.
+    /// Queues a scan, which then runs in small steps.
     fn read_rows(&mut self, turn: &Turn<'_>, pass: Pass) {
         self.maintenance.repairs.passes.push_back(pass);
         self.set_repair_timer(turn);
@@ -442,7 +443,7 @@ impl Replica {
         next.into_iter().flat_map(Pass::remaining)
     }
 
-    /// Time to read some more rows.
+    /// Runs one step of the next scan.
     pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
         self.maintenance.repairs.stepping = false;
         self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
@@ -482,11 +483,11 @@ impl Replica {
                 .filter(|_| pass.led);
             let told = led.is_none_or(|led| led.mend);
             if pass.led {
-                self.name_rows(with, &rows);
+                self.sample_differing_rows(with, &rows);
             }
             if told {
                 let last = done;
-                self.say_repair(turn, with, Repair::Rows { number, rows, last });
+                self.send_repair_message(turn, with, Repair::Rows { number, rows, last });
             }
         }
         if !done {
@@ -498,7 +499,7 @@ impl Replica {
                 if let Some(led) = self.maintenance.repairs.led.get_mut(&number) {
                     led.patience.wait(now);
                     led.ours = Some(Sketch { rows, symbols });
-                    self.look_closer(turn, number);
+                    self.decode_difference(turn, number);
                 }
             }
             PassTask::Sketch { rows, symbols } => {
@@ -513,7 +514,7 @@ impl Replica {
                     led.sending = false;
                     led.patience.wait(now);
                 }
-                self.end_if_equal(turn, number);
+                self.end_comparison_if_done(turn, number);
             }
             PassTask::Find { .. } => {
                 self.maintenance.repairs.answered.remove(&(with, number));
@@ -522,10 +523,10 @@ impl Replica {
     }
 }
 
-/// A comparison is led.
+/// The leader's side.
 impl Replica {
-    /// Takes in the other one's symbols, once there are own ones.
-    fn look_closer(&mut self, turn: &mut Turn<'_>, number: u64) {
+    /// Subtracts the local sketch from the peer's symbols and tries to decode the difference. Does nothing until both are available.
+    fn decode_difference(&mut self, turn: &mut Turn<'_>, number: u64) {
         let Some(led) = self.maintenance.repairs.led.get_mut(&number) else {
             return;
         };
@@ -545,20 +546,20 @@ impl Replica {
                 if first >= REPAIR_SYMBOLS_MAX {
                     return self.exchange_all(turn, number);
                 }
-                // As a rule three symbols for two items are enough; if not, a quarter more each time.
+                // Three symbols for every two differing items are usually enough. Otherwise, request a quarter more each time.
                 let more = theirs.rows as i64 - ours.rows as i64;
                 let expected = guess(&led.counts, more).saturating_mul(3) / 2;
                 let end = expected.max(first + first / 4) + REPAIR_SYMBOLS_FIRST / 3;
                 let end = end.min(REPAIR_SYMBOLS_MAX);
-                self.say_repair(turn, with, Repair::More { number, first, end });
+                self.send_repair_message(turn, with, Repair::More { number, first, end });
             }
-            // Came twice.
+            // A duplicate message.
             Err(Undecodable::NotNext { .. }) => {}
             Err(_) => self.give_up(turn.now.monotonic, number),
         }
     }
 
-    /// It is known which rows differ: those are exchanged.
+    /// Exchanges the rows that the decoded difference identifies.
     fn differs(&mut self, turn: &mut Turn<'_>, number: u64, differing: &Differing) {
         let hashes =
             |items: &[Item]| -> BTreeSet<u32> { items.iter().copied().map(hash_of).collect() };
@@ -567,7 +568,7 @@ impl Replica {
         self.exchange(turn, number, rows, Some(here), Some(there));
     }
 
-    /// Too many differ to be told apart.
+    /// Exchanges all rows, because too many differ for the sketch to identify them.
     fn exchange_all(&mut self, turn: &mut Turn<'_>, number: u64) {
         let led = self.maintenance.repairs.led.get(&number);
         let rows = led
@@ -576,7 +577,7 @@ impl Replica {
         self.exchange(turn, number, rows.max(1), None, None);
     }
 
-    /// Sends rows `here`, and asks for those `there`: all where none are named.
+    /// Sends the rows with the hashes `here`, and requests those with the hashes `there`. `None` means all rows.
     fn exchange(
         &mut self,
         turn: &mut Turn<'_>,
@@ -609,36 +610,36 @@ impl Replica {
         }
         if getting {
             let rows = there.map(|there| there.into_iter().collect());
-            self.say_repair(turn, with, Repair::Send { number, rows });
+            self.send_repair_message(turn, with, Repair::Send { number, rows });
         }
-        self.end_if_equal(turn, number);
+        self.end_comparison_if_done(turn, number);
     }
 
-    /// Everything was sent and came.
-    fn end_if_equal(&mut self, turn: &mut Turn<'_>, number: u64) {
+    /// Ends the comparison once all differing rows have been sent and received.
+    fn end_comparison_if_done(&mut self, turn: &mut Turn<'_>, number: u64) {
         let led = self.maintenance.repairs.led.get(&number);
         if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.getting) {
             self.maintenance.repairs.led.remove(&number);
-            self.lead_some(turn);
+            self.start_comparisons(turn);
         }
     }
 }
 
-/// A comparison goes on.
+/// Handling repair messages.
 impl Replica {
-    fn say_repair(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
+    fn send_repair_message(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
         let pair = self.maintenance.repairs.pairs.entry(to).or_default();
         pair.bytes += what.to_record().len() as u64;
         self.send(turn, to, Message::Repair(what));
     }
 
-    /// The comparison with a peer that this replica leads under a number.
+    /// The comparison with this peer and number, if this replica leads it.
     fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut LeaderComparison> {
         let led = self.maintenance.repairs.led.get_mut(&number);
         led.filter(|led| led.name.with == with)
     }
 
-    /// A peer says something about rows that differ.
+    /// Handles a repair message from a peer.
     pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, from: NodeId, what: Repair) {
         let pair = self.maintenance.repairs.pairs.entry(from).or_default();
         pair.bytes += what.to_record().len() as u64;
@@ -674,7 +675,7 @@ impl Replica {
                     if led.ours.is_some() {
                         led.patience.wait(now);
                     }
-                    self.look_closer(turn, number);
+                    self.decode_difference(turn, number);
                 }
             }
             Repair::More { number, first, end } => {
@@ -691,7 +692,7 @@ impl Replica {
         }
     }
 
-    /// Rows that differ.
+    /// Handles a batch of differing rows from a peer.
     fn on_rows(
         &mut self,
         turn: &mut Turn<'_>,
@@ -706,15 +707,15 @@ impl Replica {
             led.patience.wait(now);
             led.getting &= !last;
             mend = led.mend;
-            self.name_rows(from, &rows);
+            self.sample_differing_rows(from, &rows);
         }
         for row in rows.into_iter().filter(|_| mend) {
-            self.mend_row(turn, from, row);
+            self.repair_row(turn, from, row);
         }
-        self.end_if_equal(turn, number);
+        self.end_comparison_if_done(turn, number);
     }
 
-    /// A peer asks for a sketch.
+    /// Handles a leader's request for a sketch.
     fn on_compare(
         &mut self,
         turn: &mut Turn<'_>,
@@ -733,10 +734,10 @@ impl Replica {
         let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
         let room = self.maintenance.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
         if !(near && room && self.may_compare(&shards)) {
-            return self.say_repair(turn, with, Repair::Later { number });
+            return self.send_repair_message(turn, with, Repair::Later { number });
         }
         if let Some(before) = self.maintenance.repairs.answered.remove(&(with, number)) {
-            // Said twice, or by another start of its leader.
+            // The request is a duplicate, or the leader has restarted.
             self.maintenance
                 .repairs
                 .passes
@@ -778,11 +779,11 @@ impl Replica {
                 rows,
                 symbols,
             };
-            self.say_repair(turn, with, answer);
+            self.send_repair_message(turn, with, answer);
         }
     }
 
-    /// A peer asks for rows.
+    /// Handles a leader's request for rows.
     fn send_rows(&mut self, turn: &Turn<'_>, with: NodeId, number: u64, rows: Option<Vec<u32>>) {
         let answer = self.maintenance.repairs.answered.get_mut(&(with, number));
         if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
@@ -798,10 +799,10 @@ impl Replica {
         }
     }
 
-    /// Joins a row that differs at a peer.
-    fn mend_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): SentRow) {
+    /// Merges a peer's version of a differing row.
+    fn repair_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): SentRow) {
         let Ok(record) = Record::from_record(&record) else {
-            // A newer format, or damage on the way.
+            // The record has a newer format, or was damaged in transit.
             turn.note(Note::DamageMet);
             return;
         };
@@ -811,14 +812,14 @@ impl Replica {
         };
         let is_old = retired < watermarks.gone || self.may_be_forgotten(&row, &record, retired);
         if is_old && !self.rules.broken(Mutant::MendsForgotten) {
-            // It was read when its sender still held what is forgotten here.
+            // The sender read the row while it still had data that this replica has garbage-collected.
             if !self.rules.broken(Mutant::RefusedForGood) {
                 self.compare_again(turn.now.monotonic, from, shard);
             }
             return self.align_watermarks(turn, shard);
         }
-        // The sender's row may be the one that a disk lost something of. So it only wins as a whole, as one of a transfer does,
-        // where it is newer and the own one may really be what the sender has forgotten.
+        // The sender's row may be the one that a disk fault affected. It therefore replaces the local row, as in a shard transfer, only if
+        // it is newer and the local row could be one that the sender has garbage-collected.
         let behind = watermarks.retired < retired;
         let outdated = self.record(turn, &row).is_ok_and(|mine| {
             mine.is_some_and(|mine| {
@@ -826,10 +827,10 @@ impl Replica {
             })
         });
         let retired = if outdated { retired } else { Hlc::ZERO };
-        // What is still on its way would have come by itself.
+        // A change does not count as a repair if replication would have delivered it anyway.
         let missed = self.missing(shard, &record.touched).is_empty();
         match self.join_row(turn, &row, record, retired) {
-            Ok(true) if missed => self.count_mended(turn, from),
+            Ok(true) if missed => self.count_repaired_row(turn, from),
             Ok(_) => {}
             Err(damage) => {
                 self.meet_damage(turn, damage);
@@ -837,13 +838,13 @@ impl Replica {
         }
     }
 
-    /// Remembers some rows that differ.
-    fn name_rows(&mut self, with: NodeId, rows: &[SentRow]) {
+    /// Records a sample of the differing rows for the progress report.
+    fn sample_differing_rows(&mut self, with: NodeId, rows: &[SentRow]) {
         let pair = self.maintenance.repairs.pairs.entry(with).or_default();
         rows.iter().for_each(|(row, _)| pair.name(row));
     }
 
-    fn count_mended(&mut self, turn: &mut Turn<'_>, with: NodeId) {
+    fn count_repaired_row(&mut self, turn: &mut Turn<'_>, with: NodeId) {
         turn.note(Note::RowMended);
         self.maintenance
             .repairs

@@ -58,10 +58,10 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Timer};
 
-/// The collection that this replica leads, and where it looks for the next one.
+/// The collection that this replica leads, and the search for the next one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Collection {
-    /// When its timer is set for.
+    /// When the collection timer fires.
     due: Duration,
     pub(crate) search: TombstoneSearch,
     round: Option<CollectionRound>,
@@ -70,21 +70,22 @@ pub(crate) struct Collection {
 #[derive(Clone, Debug)]
 struct CollectionRound {
     ask: Collect,
-    /// Who has not answered this step.
+    /// The replicas that have not responded in this phase.
     awaited: BTreeSet<NodeId>,
-    /// Of which rows everybody who answered has said that he holds just them.
+    /// For each row, whether all replicas that responded have exactly this tombstone.
     same: Vec<bool>,
     /// Whether the collection only aligns the watermarks.
     began_empty: bool,
     logged: BTreeMap<Origin, Seq>,
-    /// In which start everybody was when it began: who lost its disk since has forgotten what it said.
+    /// Each replica's start number when the collection began. A replica that has restarted may have lost its disk, and with it its
+    /// response.
     starts: Vec<u64>,
     again_at: Duration,
     until: Duration,
 }
 
 impl Collection {
-    /// Ends the collection that this replica leads: others have to agree now.
+    /// Abandons the collection that this replica leads, because the set of replicas that must agree has changed.
     pub(crate) fn abandon(&mut self) {
         self.round = None;
     }
@@ -98,7 +99,7 @@ impl CollectionRound {
         }
     }
 
-    /// Goes on with the rows on which all agree.
+    /// Keeps only the rows on which all replicas agree.
     fn narrow(&mut self) {
         let mut same = std::mem::take(&mut self.same).into_iter();
         self.ask.rows.retain(|_| same.next() == Some(true));
@@ -106,9 +107,9 @@ impl CollectionRound {
     }
 }
 
-/// Who leads.
+/// The leader's side.
 impl Replica {
-    /// Goes on with a collection, or looks at some rows for the next one.
+    /// Continues the current collection, or searches some rows for the next one.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
         self.collect_some(turn);
         let pause = match (
@@ -121,7 +122,7 @@ impl Replica {
         self.schedule_collection(turn.now.monotonic + Duration::from_millis(pause));
     }
 
-    /// Sets the timer for the next look.
+    /// Sets the collection timer.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
         let before = std::mem::replace(&mut self.maintenance.collection.due, at);
         self.timers.remove(&(before, Timer::Collect));
@@ -136,11 +137,11 @@ impl Replica {
         }
         match &self.maintenance.collection.round {
             Some(round) if now >= round.until => self.maintenance.collection.round = None,
-            Some(round) if now >= round.again_at => return self.ask_to_collect(turn),
+            Some(round) if now >= round.again_at => return self.send_collect_requests(turn),
             Some(_) => return,
             None => {}
         }
-        self.look_again();
+        self.retry_tombstone_batch();
         let found = match self.find_tombstones(turn) {
             Ok(found) => found,
             Err(damage) => {
@@ -157,7 +158,7 @@ impl Replica {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
-        // A read-only replica has no votes to compare. It leads for rows that it has retired, which the voters may have forgotten.
+        // A read-only replica has no votes to compare. It leads only for rows that it has retired, which the voters may have removed.
         let serves = self.serves(shard);
         for (row, record) in rows.into_iter().filter(|(_, it)| serves || it.retired) {
             let Ok(slot) = self.load_slot(turn, &row) else {
@@ -223,7 +224,7 @@ impl Replica {
         };
         round.learn_logged(&self.logged_in(shard));
         self.maintenance.collection.round = Some(round);
-        self.ask_to_collect(turn);
+        self.send_collect_requests(turn);
     }
 
     fn starts_in(&self, shard: ShardId) -> Vec<u64> {
@@ -244,7 +245,7 @@ impl Replica {
         prefixes.map(|it| (it.origin, it.seq)).collect()
     }
 
-    /// How far every log of a shard is known here to go: the own ones committed or not. Of others the rest may be void.
+    /// The known end of each log of a shard. Local logs include uncommitted entries. Other logs do not, because those entries may be void.
     pub(crate) fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
         let held = self.shards.get(&shard).into_iter();
         let logs = held.flat_map(|held| &held.logs);
@@ -255,8 +256,8 @@ impl Replica {
         .collect()
     }
 
-    /// Some rows were deleted at level eventual, and the strong register does not know it: it has to, before it can be
-    /// forgotten.
+    /// Proposes rows that were deleted at the `eventual` level. The strong register must absorb such a deletion before the tombstone can be
+    /// collected.
     fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
         for row in rows.into_iter().take(self.batches.absorbed_rows) {
             let retired = |record: Record| record.retired;
@@ -270,8 +271,8 @@ impl Replica {
         }
     }
 
-    /// Asks whoever has not answered this step; goes on when nobody is left.
-    fn ask_to_collect(&mut self, turn: &mut Turn<'_>) {
+    /// Sends this phase's request to the replicas that have not responded. Advances to the next phase once all have.
+    fn send_collect_requests(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let Some(round) = &mut self.maintenance.collection.round else {
             return;
@@ -286,7 +287,7 @@ impl Replica {
         }
     }
 
-    /// A replica answers a step.
+    /// Handles a replica's response in the current phase.
     pub(crate) fn on_collected(&mut self, turn: &mut Turn<'_>, from: NodeId, answer: Collected) {
         let Some(round) = &mut self.maintenance.collection.round else {
             return;
@@ -327,8 +328,8 @@ impl Replica {
         }
     }
 
-    /// A voter has accepted more than the leader had when it asked. Where the leader has, too, by now, it only asks again: two
-    /// leaders that answer each other's proposals with new ones never agree.
+    /// Handles rows for which a voter has accepted a higher ballot than the leader had at the time of its request. If the leader's ballot
+    /// has advanced too, it only repeats the request: two leaders that answer each other's proposals with new proposals would never agree.
     fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |asked: &Tombstone| {
@@ -340,7 +341,7 @@ impl Replica {
         self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
-    /// A voter has not accepted a deletion that others have: it gets it once more, as from its proposer.
+    /// Resends an accept request, in place of the proposer, to a voter that missed a deletion that other voters have accepted.
     fn send_accepted(&mut self, turn: &mut Turn<'_>, to: NodeId, row: Row, room: &mut usize) {
         let Ok(Slot {
             accepted,
@@ -365,7 +366,7 @@ impl Replica {
         self.send(turn, to, accept);
     }
 
-    /// Everybody has answered.
+    /// Advances to the next phase, after all replicas have responded.
     fn next_step(&mut self, turn: &mut Turn<'_>) {
         let Some(mut round) = self.maintenance.collection.round.take() else {
             return;
@@ -385,11 +386,11 @@ impl Replica {
             round.awaited = self.others_of(shard);
             if round.ask.step == Step::Retire && !round.awaited.is_empty() {
                 self.maintenance.collection.round = Some(round);
-                return self.ask_to_collect(turn);
+                return self.send_collect_requests(turn);
             }
         }
         if !self.has_all(&round.ask) {
-            // Only this replica is missing something.
+            // Only this replica still lacks log entries.
             self.maintenance.collection.round = Some(round);
             return;
         }
@@ -404,15 +405,15 @@ impl Replica {
         for node in self.others_of(shard) {
             self.send(turn, node, Message::Collect(round.ask.clone()));
         }
-        // There may be more.
+        // There may be more tombstones.
         let soon = Duration::from_millis(COLLECT_STEP_MS);
         self.schedule_collection(turn.now.monotonic + soon);
     }
 }
 
-/// Every replica.
+/// Every replica's side.
 impl Replica {
-    /// Takes up what an earlier start had forgotten.
+    /// Loads the stored watermarks at startup.
     pub(crate) fn restore_watermarks(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         read_named::<Watermarks>(reader, layout::FORGOTTEN, |key, watermarks| {
             let held = layout::forgotten_of(key).and_then(|shard| self.shards.get_mut(&shard));
@@ -422,7 +423,7 @@ impl Replica {
         })
     }
 
-    /// Another replica leads a collection.
+    /// Handles a request from the leader of a collection.
     pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Collect) {
         let held = self.shards.get(&ask.shard);
         let takes_part = |held: &Shard| held.holders().contains(from) && self.is_at_rest(ask.shard);
@@ -430,7 +431,7 @@ impl Replica {
             return;
         }
         if !self.has_all(&ask) || !self.leaves_out(&ask) {
-            // It is asked again.
+            // The leader repeats the request.
             return;
         }
         if ask.step == Step::Forget {
@@ -460,10 +461,11 @@ impl Replica {
         self.send(turn, from, Message::Collected(answer));
     }
 
-    /// Whether a collection is too old to drop votes or retire rows here: a peer may have copied them, and would keep them for good.
+    /// Whether a collection is too old to drop votes or retire rows here. A peer may have copied them, and would keep them permanently.
     ///
-    /// A peer that lost data may have taken over the votes if the shard's epoch is newer, while the leader still counts its lost disk.
-    /// And who copies rows takes the watermark `retired` as proof that no collection up to that moment changes them any more.
+    /// If the shard's epoch is newer, a peer that lost its data may have recovered the votes, while the leader still counts the response of
+    /// its lost store. Also, a replica that copies rows takes the `retired` watermark as proof that no collection up to that time will
+    /// change them.
     fn is_overtaken(&self, ask: &Collect) -> bool {
         let epoch = self.epoch_of(ask.shard).unwrap_or_default();
         (ask.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
@@ -471,12 +473,12 @@ impl Replica {
                 && !self.rules.broken(Mutant::RetiredOutOfOrder))
     }
 
-    /// Whether those are left out whose stores are outdated as far as is known here, and nobody else.
+    /// Whether the collection excludes exactly the replicas whose stores this replica considers outdated.
     fn leaves_out(&self, ask: &Collect) -> bool {
         ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
     }
 
-    /// Whether everything is applied here that anybody had logged when all agreed.
+    /// Whether this replica has applied every entry that any replica had logged in the agree phase.
     fn has_all(&self, ask: &Collect) -> bool {
         let held = self.shards.get(&ask.shard);
         let has = |held: &Shard| {
@@ -487,7 +489,7 @@ impl Replica {
         held.is_some_and(has) || self.rules.broken(Mutant::RetiredTooEarly)
     }
 
-    /// What is found about each row, and the ballot that its slot has promised; `None` when a record is damaged.
+    /// The finding for each row, with the ballot that its slot has promised. `None` if a record is damaged.
     fn inspect_all(
         &mut self,
         turn: &mut Turn<'_>,
@@ -520,17 +522,17 @@ impl Replica {
         let slot = self.load_slot(turn, &tombstone.row)?;
         let moment = self.clock.moment(turn.now);
         let other = |it: &Record| it.state.is_found(moment) || it.state.digest() != tombstone.state;
-        // An entry that carries the deletion may be under way, or the row was lost with it: then it is proposed once more.
+        // The log entry with the deletion may be in flight, or may have been lost together with the row. The row is then proposed again.
         let chosen = record.as_ref().map_or(Ballot::ZERO, |it| it.chosen);
         let unlogged =
             slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
-        // The outcomes of requests that were issued since are not forgotten.
+        // The outcomes of recent requests must be retained.
         let remembered = turn.now.oldest_kept(self.retention.deleted);
         let young = slot
             .value
             .as_ref()
             .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
-        // A ballot that came by since all agreed may go on with the deleted value.
+        // A proposer whose ballot was promised after the agree phase may continue with the deleted value.
         let late = ask.step > Step::Agree && slot.promised > ask.promised;
         // A failed condition leaves a slot without a state.
         let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
@@ -540,7 +542,7 @@ impl Replica {
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
             Finding::Other
         } else if gone || is_read_only {
-            // It was retired before, or is only read here. Whoever asks for a promise since then was told nothing.
+            // The row is already retired, or this replica is read-only. No promise since then has revealed a value.
             Finding::Same
         } else if late || young {
             Finding::Other
@@ -557,8 +559,8 @@ impl Replica {
         Ok((finding, slot.promised))
     }
 
-    /// A read-only replica drops its slots of these rows before any voter does. They may hold values from before the deletion, which
-    /// would be the only votes left for a node that takes over votes.
+    /// Drops a read-only replica's slots for these rows, before any voter drops its own. They may hold values from before the deletion,
+    /// which would otherwise be the only votes left for a node that recovers votes.
     fn drop_former_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
             return;
@@ -571,7 +573,7 @@ impl Replica {
         self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
-    /// Deletes a row's slot, and returns the watermark that has to stand in for it.
+    /// Deletes a row's slot, and returns the watermark that must replace it.
     fn drop_slot(&mut self, turn: &mut Turn<'_>, row: &Row, slot: Slot) -> Watermark {
         self.delete_request_ids(turn, row);
         for part in [layout::PROMISED, layout::ACCEPTED] {
@@ -584,7 +586,7 @@ impl Replica {
         slot.value.unwrap_or_default().watermark(slot.promised)
     }
 
-    /// Drops the slots of these rows behind a watermark, and lets whatever comes win over the rows.
+    /// Replaces the slots of these rows with a watermark, and marks the rows as retired, so that any incoming write wins over them.
     fn retire(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
             return;
@@ -613,7 +615,8 @@ impl Replica {
         self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
-    /// Forgets retired rows, and the log entries that everybody had applied before: nobody may apply them alone.
+    /// Removes retired rows. Also truncates the log entries that all replicas had applied, so that they cannot be replayed without the
+    /// deletion.
     fn forget(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let any = self.rules.broken(Mutant::ForgottenWhenAgreed);
         for Tombstone { row, state, .. } in &ask.rows {
@@ -642,20 +645,20 @@ impl Replica {
         self.keep_watermarks(turn, ask.shard, watermarks);
     }
 
-    /// Up to when deleted rows of a shard are retired here.
+    /// The time up to which this replica has retired the deleted rows of a shard.
     pub(crate) fn retired_in(&self, shard: ShardId) -> Hlc {
         let held = self.shards.get(&shard);
         held.map_or(Hlc::ZERO, |held| held.watermarks.retired)
     }
 
-    /// What stands in for the slots of a shard that are absent.
+    /// The watermark that replaces the dropped slots of a shard.
     pub(crate) fn watermark_of(&self, shard: ShardId) -> Watermark {
         let held = self.shards.get(&shard);
         held.map_or_else(Watermark::default, |held| held.watermarks.slots)
     }
 }
 
-/// Whether a slot holds nothing but the deletion that the row shows.
+/// Whether a slot is empty or holds only the deletion that the row already has.
 fn holds_deletion(slot: &Slot, record: Option<&Record>) -> bool {
     let Some(value) = &slot.value else {
         return true;

@@ -91,50 +91,50 @@ use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
 use crate::version::Ballot;
 
-/// What this node does about the logs of its region.
+/// The state of this node's attempts to seal the logs of its region.
 #[derive(Debug, Default)]
 pub(crate) struct Sealer {
-    /// By writer.
+    /// The attempts in progress, by writer.
     attempts: BTreeMap<NodeId, proposer::SealAttempt>,
-    /// Nothing is begun about a writer before.
+    /// For each writer, the earliest time of the next attempt.
     pauses: BTreeMap<NodeId, Duration>,
-    /// Writers about which there was nothing to do, and whether they were taken for dead then.
+    /// The writers that needed no action at the last check, each with whether it was suspected to be dead then.
     idle: BTreeMap<NodeId, bool>,
-    /// When they were looked after last, if they are, and since when that happens without a long pause.
+    /// The time of the last check, or `None` if checks have not started. `awake_since` is when the last long pause of this process ended.
     looked_at: Option<Duration>,
     awake_since: Duration,
 }
 
 impl Membership {
-    /// A seal of this writer has changed.
+    /// Marks a writer for the next check, because one of its seals has changed.
     pub(crate) fn look_again_at(&mut self, writer: NodeId) {
         self.sealer.idle.remove(&writer);
     }
 
-    /// Nothing is begun about a writer for as long as an attempt may take.
+    /// Blocks new attempts for a writer for as long as one attempt may take.
     fn pause_seals(&mut self, writer: NodeId, now: Duration) {
         let until = now + Duration::from_millis(SEAL_ATTEMPT_MS);
         self.sealer.pauses.insert(writer, until);
     }
 
-    /// No attempt under way counts any more, and all seals are to be looked at.
-    pub(crate) fn seal_anew(&mut self) {
+    /// Abandons all attempts in progress, and marks all writers for the next check.
+    pub(crate) fn reset_sealer(&mut self) {
         (self.sealer.attempts, self.sealer.idle) = Default::default();
     }
 }
 
 /// Suspicion.
 impl Replica {
-    /// Whether a replica of this region is taken for dead.
+    /// Whether a replica in this region is suspected to be dead.
     pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
-        // Nothing was heard of anybody before this node ran.
+        // Silence counts only while this node is running.
         let awake = Duration::from_millis(REPLICA_SILENT_MS);
         let long_awake = now >= self.membership.sealer.awake_since + awake;
         let gone = |peer: &Peer| peer.lost || (long_awake && peer.is_gone(now));
         self.peers.get(&node).is_some_and(gone) || self.moves().gives_up(node)
     }
 
-    /// Whether this node hears a writer that another one takes for dead: one bad link seals nobody's logs.
+    /// Whether this node can hear a writer that the proposer suspects. This prevents one bad link from sealing a writer's logs.
     pub(crate) fn spares(&self, now: Duration, proposer: NodeId, writer: NodeId) -> bool {
         let heard = Duration::from_millis(REPLICA_HEARD_MS);
         let hears = match self.peers.get(&writer) {
@@ -145,10 +145,10 @@ impl Replica {
     }
 }
 
-/// What is due.
+/// Deciding when a seal is due.
 impl Replica {
-    /// Looks after the logs of this region from now on, if it has several replicas of something.
-    pub(crate) fn begin_looking(&mut self, turn: &Turn<'_>) {
+    /// Starts the periodic checks of this region's logs, if the region has several replicas of any shard.
+    pub(crate) fn start_seal_checks(&mut self, turn: &Turn<'_>) {
         let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
         if sealer.looked_at.is_none()
             && self
@@ -164,7 +164,7 @@ impl Replica {
         }
     }
 
-    /// Time to begin what is due.
+    /// Runs the periodic check, and starts the seals that are due.
     pub(crate) fn look_after_seals(&mut self, turn: &mut Turn<'_>) {
         let (now, step) = (turn.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
         let sealer = &mut self.membership.sealer;
@@ -173,22 +173,22 @@ impl Replica {
             .replace(now)
             .is_some_and(|it| now > it + step * 4)
         {
-            // This node stood still itself: that it heard nobody tells nothing.
+            // This node was paused itself, so the silence of its peers proves nothing.
             sealer.awake_since = now;
         }
         self.set_timer(now + step, Timer::Seals);
         self.push_again(turn);
         match self.is_lost() {
-            true => self.give_up_rest(turn),
+            true => self.abandon_rest(turn),
             false => self.propose_rosters(turn),
         }
         let near = self.peers.keys().copied().filter(|it| self.is_near(*it));
         for writer in near.chain([self.me.node]).collect::<Vec<_>>() {
-            self.look_after_writer(turn, writer);
+            self.seal_writer_if_due(turn, writer);
         }
     }
 
-    /// Whether this node has a say in the seal of a writer's logs in a shard.
+    /// Whether this node has a vote in sealing a writer's logs in a shard.
     fn has_say(&self, shard: ShardId, writer: NodeId) -> bool {
         let is_writer = self
             .shards
@@ -202,15 +202,15 @@ impl Replica {
             }
     }
 
-    /// Whether it can take part in that now.
+    /// Whether this node has such a vote and can use it now.
     fn takes_part(&self, shard: ShardId, writer: NodeId) -> bool {
         self.has_say(shard, writer)
             && (self.remembers_promises(shard)
-                || self.is_taking_votes()
+                || self.is_recovering_votes()
                 || (writer == self.me.node && !self.is_lost()))
     }
 
-    /// Whether the logs of a writer have to be sealed under the two sets of stage joint, so that the new one can go on alone.
+    /// Whether a writer's logs still need a seal under both replica sets of the `joint` stage, so that the new set can continue alone.
     fn lacks_joint_seal(&self, shard: ShardId, writer: NodeId) -> bool {
         self.committers(shard).is_some_and(Committers::is_joint)
             && self.seal_of(shard, writer).chosen_in != Some(self.moves().since)
@@ -219,7 +219,7 @@ impl Replica {
     fn is_due(&self, shard: ShardId, writer: NodeId, is_gone: bool) -> bool {
         let seal = self.seal_of(shard, writer);
         match (writer == self.me.node, is_gone) {
-            // Its neighbours seal its logs again as long as it does not vote.
+            // Its neighbours would seal its logs again for as long as it does not vote.
             (true, _) if self.is_lost() => self.is_blank(shard, writer),
             (true, _) => !seal.is_open() || self.lacks_joint_seal(shard, writer),
             (false, true) => seal.chosen_in.is_none() || self.lacks_joint_seal(shard, writer),
@@ -227,10 +227,10 @@ impl Replica {
         }
     }
 
-    fn look_after_writer(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
+    fn seal_writer_if_due(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
         let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
         let (is_own, is_gone) = (writer == self.me.node, self.is_gone(now, writer));
-        // Before its peers have answered it would put what it had not finished into a fresh log.
+        // Before peers confirm the store, a new term would put the uncommitted entries into a new log.
         let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && now < self.membership.held_back.until
             && !self.rules.broken(Mutant::LetInInDoubt);
@@ -244,7 +244,7 @@ impl Replica {
         let may_begin = |it: &ShardId| {
             self.takes_part(*it, writer) && (!is_gone || self.is_turn(now, *it, writer))
         };
-        // Shards with the same replicas are alike in that, and there may be thousands.
+        // One shard per replica set is enough for this check, and there may be thousands of shards.
         if !self.tally.examples().any(|it| may_begin(&it)) {
             return;
         }
@@ -263,12 +263,13 @@ impl Replica {
         match is_own || is_gone {
             true if due.is_empty() => {}
             true => self.propose_seal(turn, writer, &due),
-            // It is back, and may not know.
+            // The writer is back, and may not know that it was sealed.
             false => self.refuse_seal(turn, writer, writer, Ballot::ZERO, &due),
         }
     }
 
-    /// Whether enough are there to seal a dead writer's logs. As a rule the first of them does, and the others have nothing left to do.
+    /// Whether this node should seal a dead writer's logs now, which needs enough live replicas. Normally the first of them proposes. The
+    /// others wait, and then find nothing left to do.
     fn is_turn(&self, now: Duration, shard: ShardId, writer: NodeId) -> bool {
         let Some(committers) = self.committers(shard) else {
             return false;
@@ -284,7 +285,7 @@ impl Replica {
             )
     }
 
-    /// Another replica of this region says something about a seal, or this one to itself.
+    /// Handles a seal message from a replica in this region, which may be this node.
     pub(crate) fn on_seal(&mut self, turn: &mut Turn<'_>, from: NodeId, mut word: Sealing) {
         let writer = word.writer;
         word.tails
@@ -306,8 +307,9 @@ impl Replica {
 
 /// Moves.
 impl Replica {
-    /// Whether the present stage can not end before some logs of a shard are sealed. The next one has to go by seals; in stage moved the
-    /// new set has to know all logs alone; and afterwards nobody waits for a writer that was given up.
+    /// Whether the current stage cannot end until some logs of a shard are sealed. There are three reasons: the next stage needs seals
+    /// instead of rosters, the new replica set alone must know all logs in `moved`, and no node waits for a force-removed writer after the
+    /// move.
     pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
         let Some(held) = self
             .shards
@@ -328,8 +330,8 @@ impl Replica {
             && !self.rules.broken(Mutant::MoveEndsUnsealed)
     }
 
-    /// Shards have other replicas, or those other roles. What is kept of a writer goes when it is none any more: it begins anew should it
-    /// return.
+    /// Adapts to changed replicas or roles of these shards. Deletes the seal of a node that has stopped being a writer, so that it starts
+    /// from scratch if it returns.
     pub(crate) fn follow_writers(&mut self, turn: &mut Turn<'_>, changed: &[ShardId]) {
         for shard in changed {
             let Some(held) = self.shards.get_mut(shard) else {
@@ -346,29 +348,29 @@ impl Replica {
                 turn.store(Family::Meta, layout::seals(*shard), &held.seals);
             }
             if former.contains(&self.me.node) {
-                // A move that was taken back: nobody waits for what it has logged as a new replica.
+                // A move was rolled back. No client waits for the entries that this node logged as a new replica.
                 self.take_all_rest(turn, *shard);
             }
             for writer in former {
                 self.cut_logs(turn, writer, &Tail::of(*shard));
             }
         }
-        self.membership.seal_anew();
-        self.begin_looking(turn);
+        self.membership.reset_sealer();
+        self.start_seal_checks(turn);
     }
 }
 
-/// After a loss.
+/// After a data loss.
 impl Replica {
-    /// What this store has promised and accepted is not counted on. It takes nothing under a ballot from before this moment, and until it
-    /// has accepted a later one it is *blank*: what it tells of a writer's logs stands for nothing.
+    /// Discards this store's promises and acceptances, and rejects all ballots from before now. Until the store accepts a later ballot it
+    /// is *blank*: its reports about a writer's logs prove nothing.
     pub(super) fn forget_seals(&mut self, turn: &mut Turn<'_>) -> Ballot {
-        self.membership.seal_anew();
-        // All replicas of an evicted region begin anew, and nothing counts that they had promised each other.
+        self.membership.reset_sealer();
+        // All replicas of an evicted region get new stores, so their promises to each other are irrelevant.
         if self.membership.evicted.remembers || self.rules.broken(Mutant::ForgetsPromises) {
             return Ballot::ZERO;
         }
-        self.give_up_rest(turn);
+        self.abandon_rest(turn);
         let promised = self.fresh_seal(turn);
         for (shard, writer) in self.logs_with_seals() {
             if !self.keeps_roster(shard) {
@@ -387,7 +389,7 @@ impl Replica {
         promised
     }
 
-    /// The writers of this region in each shard of which it has several replicas.
+    /// The writers in this region, for each shard of which the region has several replicas.
     fn logs_with_seals(&self) -> Vec<(ShardId, NodeId)> {
         let shards = self
             .shards
@@ -398,7 +400,7 @@ impl Replica {
         logs.filter(|it| self.is_near(it.1)).collect()
     }
 
-    /// Whether this store may have forgotten what it held of a writer's logs.
+    /// Whether this store may have forgotten entries of a writer's logs.
     fn is_blank(&self, shard: ShardId, writer: NodeId) -> bool {
         match self.membership.blank_below() {
             Some(ballot) => self.seal_of(shard, writer).accepted < ballot,
@@ -406,7 +408,7 @@ impl Replica {
         }
     }
 
-    /// Whether it may have that of any.
+    /// Whether this store is still blank for any writer.
     pub(super) fn has_blanks(&self) -> bool {
         let mut logs = self.logs_with_seals().into_iter();
         logs.any(|(shard, writer)| self.has_say(shard, writer) && self.is_blank(shard, writer))

@@ -47,19 +47,19 @@ use crate::replica::peer::PullPurpose;
 use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
-/// What is still to be fetched.
+/// The shards that remain to be fetched.
 #[derive(Debug, Default)]
 pub(crate) struct Fetches {
     /// Shards that wait for their turn.
     waiting: BTreeMap<ShardId, RemainingSources>,
-    /// Those of which a holder is being asked.
+    /// Shards with an open request to a holder.
     asking: BTreeMap<ShardId, PendingFetch>,
 }
 
-/// The holders of a shard from which something may be missing, each with the storage key up to which its votes are here.
+/// The holders from which a shard still has to be fetched, each with the storage key up to which its votes have been copied.
 type RemainingSources = BTreeMap<NodeId, Bytes>;
 
-/// The question that is under way.
+/// An open request to a holder.
 #[derive(Debug)]
 struct PendingFetch {
     left: RemainingSources,
@@ -67,18 +67,18 @@ struct PendingFetch {
     round: u64,
     votes: Votes,
     again_at: Duration,
-    /// From its last page: how far it holds the logs, and up to when it has retired rows.
+    /// The holder's log positions and `retired` watermark, from its last page.
     holds: Option<HeldPositions>,
-    /// What it told when it was asked before. That is enough as long as it still holds it: a first copy that goes slower than clients
-    /// write would never reach the newest.
+    /// The positions from the holder's previous response. Reaching them is enough while the holder still has them. Otherwise an initial
+    /// copy that is slower than client writes would never finish.
     held_before: Option<HeldPositions>,
-    /// From its last page: the closed timestamps of absent nodes, which count when their entries are here.
+    /// The closed timestamps of absent nodes, from the last page. They become valid once this node has the corresponding entries.
     statements: Vec<Statement>,
 }
 
 type HeldPositions = (Vec<(Origin, Seq)>, Hlc);
 
-/// What a peer has told both times.
+/// The minimum of a holder's current and previous positions.
 fn least_of((logs, retired): HeldPositions, before: Option<&HeldPositions>) -> HeldPositions {
     let Some((earlier, retired_before)) = before else {
         return (logs, retired);
@@ -92,7 +92,7 @@ fn least_of((logs, retired): HeldPositions, before: Option<&HeldPositions>) -> H
 }
 
 impl Fetches {
-    /// These holders of a shard are to be heard, from the beginning, and no others.
+    /// Replaces a shard's list of holders to copy from, and starts each of them from the beginning.
     pub(super) fn want(&mut self, shard: ShardId, holders: impl IntoIterator<Item = NodeId>) {
         self.asking.remove(&shard);
         let left = holders.into_iter().map(|it| (it, Bytes::new()));
@@ -110,32 +110,32 @@ impl Fetches {
         };
     }
 
-    /// Nothing is wanted of some holders of a shard that waits for its turn.
+    /// Removes some holders from the list of a waiting shard.
     fn spare(&mut self, shard: ShardId, is_spared: impl Fn(NodeId) -> bool) {
         let mut left = self.waiting.remove(&shard).unwrap_or_default();
         left.retain(|node, _| !is_spared(*node));
         self.wait(shard, left);
     }
 
-    /// Shards that are not complete.
+    /// The number of incomplete shards.
     fn len(&self) -> usize {
         self.waiting.len() + self.asking.len()
     }
 
-    /// Whether some holder of a shard is still to be heard.
+    /// Whether a shard still has to be fetched from any holder.
     fn lacks(&self, shard: ShardId) -> bool {
         self.waiting.contains_key(&shard) || self.asking.contains_key(&shard)
     }
 
-    /// Whether this one is.
+    /// Whether a shard still has to be fetched from this holder.
     pub(super) fn awaits(&self, shard: ShardId, holder: NodeId) -> bool {
         let asked = self.asking.get(&shard).map(|it| &it.left);
         let left = asked.or_else(|| self.waiting.get(&shard));
         left.is_some_and(|it| it.contains_key(&holder))
     }
 
-    /// The round of the question that a holder has not answered yet, and behind which key it asks.
-    pub(super) fn open_question(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
+    /// The round and the start key of the request that a holder has not answered yet.
+    pub(super) fn open_request(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
         let asked = self.asking.get(&shard)?;
         let after = asked.left.get(&of)?;
         (asked.peer == of && asked.holds.is_none()).then_some((asked.round, after))
@@ -143,7 +143,7 @@ impl Fetches {
 }
 
 impl Membership {
-    /// A node that has lost data does nothing for a stage until it votes again.
+    /// The fetches of the recovery if there is one, otherwise those of the stage. A recovering node does no work for a stage.
     fn fetches(&self) -> &Fetches {
         let loss = self.loss.as_ref();
         loss.map_or(&self.transfers.fetches, |it| &it.fetches)
@@ -155,24 +155,25 @@ impl Membership {
     }
 }
 
-/// Questions.
+/// Sending requests.
 impl Replica {
-    /// Goes on with what is to be fetched, as much as may be under way.
+    /// Advances the open requests and starts new ones, up to the concurrency limit.
     pub(crate) fn transfer_some(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let asking = self.membership.fetches().asking.iter();
         let asking: Vec<_> = asking.map(|(shard, it)| (*shard, it.again_at)).collect();
         for (shard, again_at) in asking {
-            if now >= again_at && !self.has_what_was_told(shard) {
+            if now >= again_at && !self.has_reached_holder(shard) {
                 self.ask_again(turn, shard);
             } else {
-                self.get_what_was_told(turn, shard);
+                self.catch_up_with_holder(turn, shard);
             }
         }
         self.begin_transfers(turn);
     }
 
-    /// What a holder has named may have become void since, or it may be gone. A late answer to the same question still counts.
+    /// Repeats an overdue request. The entries that the holder listed may have become void, or the holder may be down. A late response to
+    /// the same request still counts.
     fn ask_again(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
         let Some(mut asked) = self.membership.fetches_mut().asking.remove(&shard) else {
@@ -200,7 +201,7 @@ impl Replica {
         }
     }
 
-    /// The nearest of these that answers, and one that has all rows before one that may not.
+    /// The nearest of these holders that is responsive. A holder that has all rows is preferred to one that may lack some.
     fn next_holder(
         &self,
         now: Duration,
@@ -234,7 +235,7 @@ impl Replica {
         }
     }
 
-    /// Whether votes of a shard are among what is fetched now.
+    /// Whether the current fetch of a shard includes its votes.
     fn takes_votes(&self, shard: ShardId) -> bool {
         if self.is_lost() {
             return !self.is_hidden(shard) && !self.rules.broken(Mutant::ReadmittedWithoutVotes);
@@ -295,9 +296,9 @@ impl Replica {
     }
 }
 
-/// Answers.
+/// Handling responses.
 impl Replica {
-    /// Another holder of a shard asks, or answers.
+    /// Handles a transfer request or response from another holder of a shard.
     pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
         match word {
             Transfer::Fetch(fetch) if fetch.round == HISTORY_ROUND => {
@@ -315,10 +316,10 @@ impl Replica {
         }
     }
 
-    /// A holder answers. Values are asked for only where some are missing.
+    /// Handles a holder's page. Requests the values of the votes only if this node lacks some of them.
     pub(super) fn on_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
-        let open = self.membership.fetches().open_question(shard, from);
+        let open = self.membership.fetches().open_request(shard, from);
         if open.is_none_or(|(round, _)| round != page.round)
             || !(self.votes() || self.membership.loss.is_some())
             || !self.is_of_epoch_wanted(turn, &page)
@@ -356,7 +357,7 @@ impl Replica {
             watermarks.slots.raise(&page.watermark);
             self.keep_watermarks(turn, shard, watermarks);
         }
-        self.hear_of_absent(turn, &page.seen);
+        self.record_absent_nodes(turn, &page.seen);
         let is_whole = page
             .remains
             .is_none_or(|it| self.take_remains(turn, shard, *it));
@@ -369,13 +370,13 @@ impl Replica {
         }
         let holds = least_of((page.logs, page.retired), asked.held_before.as_ref());
         (asked.holds, asked.statements) = (Some(holds), page.statements);
-        if self.get_what_was_told(turn, shard) {
+        if self.catch_up_with_holder(turn, shard) {
             self.begin_transfers(turn);
         }
     }
 
-    /// Whether all is applied here that the last page of a holder has named.
-    fn has_what_was_told(&self, shard: ShardId) -> bool {
+    /// Whether this node has applied everything that the holder's last page listed.
+    fn has_reached_holder(&self, shard: ShardId) -> bool {
         let asked = self.membership.fetches().asking.get(&shard);
         let holds = asked.and_then(|it| it.holds.as_ref());
         let (Some((logs, retired)), Some(held)) = (holds, self.shards.get(&shard)) else {
@@ -387,13 +388,14 @@ impl Replica {
             && (*retired <= held.watermarks.retired || !may_hold_forgotten)
     }
 
-    /// Pulls what a holder has named, or goes on with the next holder; whether it does that.
-    fn get_what_was_told(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
+    /// Pulls the entries that the holder listed or, once they are applied, continues with the next holder. Returns `true` in the second
+    /// case.
+    fn catch_up_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
         let asked = self.membership.fetches().asking.get(&shard);
         let Some(from) = asked.filter(|it| it.holds.is_some()).map(|it| it.peer) else {
             return false;
         };
-        if !self.has_what_was_told(shard) {
+        if !self.has_reached_holder(shard) {
             self.pull_in_turn(turn, from, shard);
             return false;
         }
@@ -402,15 +404,15 @@ impl Replica {
             asked.left.remove(&from);
             fetches.wait(shard, asked.left);
             match self.is_lost() {
-                true => self.show_if_fetched(turn, shard),
-                false => self.got_for_stage(turn, shard, from, &asked.statements),
+                true => self.unhide_if_fetched(turn, shard),
+                false => self.finish_stage_copy(turn, shard, from, &asked.statements),
             }
         }
         self.ask_next_holder(turn, shard);
         true
     }
 
-    /// Pulls a shard from a peer as soon as one more pull may be under way.
+    /// Pulls a shard from a peer as soon as the limit on concurrent pulls allows.
     pub(super) fn pull_in_turn(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.lags_in(shard, 1);

@@ -24,10 +24,10 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::version::{Origin, Seq};
 
-/// Rows whose records are damaged here.
+/// The rows whose local records are damaged.
 #[derive(Debug, Default)]
 pub(super) struct DamagedRows {
-    /// Each with how often it was asked for.
+    /// Each row, with the number of times that it has been requested.
     rows: BTreeMap<Row, usize>,
     ask_at: Duration,
 }
@@ -50,7 +50,7 @@ impl Replica {
         self.maintenance.repairs.damaged.insert(row);
     }
 
-    /// Asks for damaged rows, another peer each time.
+    /// Requests damaged rows. Each retry goes to the next peer.
     pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if self.maintenance.repairs.damaged.rows.is_empty()
@@ -59,7 +59,7 @@ impl Replica {
             return;
         }
         self.maintenance.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
-        // Nobody would answer for a row of a shard that has left.
+        // No peer would respond for a row of a shard that this node has released.
         let stays = self.rules.broken(Mutant::DamageOutlivesShard);
         let damaged = &mut self.maintenance.repairs.damaged.rows;
         damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
@@ -85,11 +85,11 @@ impl Replica {
             }
         }
         for ((node, _), rows) in asks {
-            self.say_repair(turn, node, Repair::Fetch { rows });
+            self.send_repair_message(turn, node, Repair::Fetch { rows });
         }
     }
 
-    /// A peer's records of these rows are damaged.
+    /// Handles a request from a peer whose records of these rows are damaged.
     pub(super) fn on_fetch(&mut self, turn: &mut Turn<'_>, from: NodeId, rows: Vec<Row>) {
         let Some(shard) = rows.first().map(Row::shard) else {
             return;
@@ -123,10 +123,10 @@ impl Replica {
             ends,
             retired: self.retired_in(shard),
         };
-        self.say_repair(turn, from, answer);
+        self.send_repair_message(turn, from, answer);
     }
 
-    /// A peer sends what it holds of damaged rows.
+    /// Handles a peer's copies of rows that are damaged here.
     pub(super) fn on_fetched(
         &mut self,
         turn: &mut Turn<'_>,
@@ -142,10 +142,10 @@ impl Replica {
             }
             let held = self.shards.get(&row.shard());
             if held.is_none_or(|held| retired < held.watermarks.gone) {
-                // It may be what is forgotten here.
+                // The copy may contain data that this replica has garbage-collected.
                 continue;
             }
-            // Whole records of it may be in memory still.
+            // An intact record may still be in memory.
             let whole = match self.record(turn, &row) {
                 Ok(mine) => Some(mine),
                 Err(_) => self.rebuilt(turn, &row, &record, &ends, retired),
@@ -153,15 +153,15 @@ impl Replica {
             match whole {
                 Some(Some(record)) => turn.store(Family::Data, row.as_bytes().clone(), &record),
                 Some(None) => turn.delete(Family::Data, row.as_bytes().clone()),
-                // Another peer is asked next.
+                // The next attempt queries another peer.
                 None => continue,
             }
             self.maintenance.repairs.damaged.rows.remove(&row);
-            self.count_mended(turn, from);
+            self.count_repaired_row(turn, from);
         }
     }
 
-    /// A peer's row, with what only this replica has applied; `None` when that can not be told from the logs.
+    /// Rebuilds a row from a peer's copy and the entries that only this replica has applied. `None` if the logs are insufficient for that.
     fn rebuilt(
         &self,
         turn: &Turn<'_>,
@@ -171,7 +171,7 @@ impl Replica {
         their_retired: Hlc,
     ) -> Option<Option<Record>> {
         let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
-        // A copy under way has brought more than the logs here tell, and does not pass the row again.
+        // A shard transfer in progress has brought more than the local logs contain, and will not revisit this row.
         let mut copied = held.copy.iter().flat_map(|it| &it.ends);
         if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq))
             && !self.rules.broken(Mutant::HealedBehindCopy)
@@ -185,12 +185,13 @@ impl Replica {
             false => Some(Record::from_record(theirs).ok()?),
         };
         if let Some(record) = &mut record {
-            // The damaged record may have been retired before the peer's. It must stay so, or it wins over who writes the row anew.
+            // The damaged record may have been retired before the peer's. It must stay retired, or it would win over a new write to the
+            // row.
             let is_old = |since| since < turn.now.oldest_kept(self.retention.deleted);
             record.retired |= their_retired < retired
                 && record.ends().is_some_and(is_old)
                 && !self.rules.broken(Mutant::HealedUnretired);
-            // Here it is retired only if no older write can come.
+            // The row counts as retired here only if no older write can arrive.
             record.retired &= record.touched.newest() <= retired;
         }
         if self.rules.broken(Mutant::HealedWithoutRest) {
@@ -208,7 +209,7 @@ impl Replica {
                 let entry: Entry = turn.load(Family::Log, &name).ok()??;
                 for change in entry.changes.iter().filter(|change| change.row == *row) {
                     if entry.hlc <= retired {
-                        // The logs do not tell whether the row was retired behind this entry.
+                        // The logs do not show whether the row was retired after this entry.
                         return None;
                     }
                     record = Some(Record::apply(record, region, &entry, change, self.rules).0);

@@ -15,40 +15,39 @@ use crate::replica::step::Turn;
 use crate::replica::stored::range_behind;
 use crate::sketch::{Item, Secret, Symbols};
 
-/// Which comparison.
+/// Identifies a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ComparisonId {
-    /// With whom.
+    /// The other replica.
     pub(super) with: NodeId,
     /// The leader's number for it.
     pub(super) number: u64,
-    /// What its hashes are keyed with.
+    /// The key of the comparison's hash function.
     pub(super) secret: Secret,
 }
 
-/// A row as it is sent: up to when its sender had retired rows of the shard when it read this one, and its record as stored.
+/// A row in a repair message, with the sender's `retired` watermark at the time of the read, and the stored record.
 pub(super) type SentRow = (Row, (Hlc, Bytes));
 
-/// By what rows are asked for.
+/// The hash by which a row is requested.
 pub(super) fn hash_of(item: Item) -> u32 {
     (item.row() >> 16) as u32
 }
 
-/// What rows are read for.
+/// The purpose of a scan.
 #[derive(Debug)]
 pub(super) enum PassTask {
-    /// To make a sketch of them.
+    /// Build a sketch of the rows.
     Sketch {
-        /// How many there are.
+        /// The number of rows added so far.
         rows: u64,
-        /// Their symbols.
         symbols: Symbols,
     },
-    /// To send those with these hashes; all where there are none.
+    /// Find rows to send to the peer.
     Find {
-        /// The hashes.
+        /// The hashes of the rows to send. `None` means all rows.
         wanted: Option<BTreeSet<u32>>,
-        /// What is found and not sent yet.
+        /// The rows that were found and have not been sent yet.
         found: Vec<SentRow>,
     },
 }
@@ -69,30 +68,28 @@ impl PassTask {
     }
 }
 
-/// One way through the rows of some shards, for a comparison.
+/// One scan of the rows of some shards, for a comparison.
 ///
-/// Rows that are written meanwhile are seen before or after that: either way it is a set of rows, and what differs for no other
-/// reason is made equal by what is on its way.
+/// The scan sees a concurrently written row either before or after the write. Both are fine: replication removes any difference that has no
+/// other cause.
 #[derive(Debug)]
 pub(super) struct Pass {
-    /// The comparison.
     pub(super) name: ComparisonId,
-    /// Whether this replica leads it.
+    /// Whether this replica leads the comparison.
     pub(super) led: bool,
-    /// Whether somebody waits for its outcome.
+    /// Whether the scan runs at the fastest pace.
     pub(super) urgent: bool,
-    /// What it is for.
     pub(super) job: PassTask,
-    /// Those that were not read to their end.
+    /// The shards that have not been scanned completely.
     shards: VecDeque<ShardId>,
-    /// The key of the last row that was read of the first one.
+    /// The key of the last row read from the first of these shards.
     after: Bytes,
     /// The shard in which the last step ended, and how many steps have ended in that shard.
     counted: Option<(ShardId, u64)>,
 }
 
 impl Pass {
-    /// For a comparison that this replica leads.
+    /// Creates a scan for a comparison that this replica leads.
     pub(super) fn led(name: ComparisonId, shards: &[ShardId], job: PassTask, urgent: bool) -> Pass {
         Pass {
             led: true,
@@ -100,7 +97,7 @@ impl Pass {
         }
     }
 
-    /// For one that another replica leads.
+    /// Creates a scan for a comparison that another replica leads.
     pub(super) fn answered(
         name: ComparisonId,
         shards: &[ShardId],
@@ -132,10 +129,10 @@ impl Pass {
         self.shards.iter().copied().zip(starts)
     }
 
-    /// Reads some more rows; `true` when there are no others.
+    /// Reads the next batch of rows. Returns `true` when the scan is complete.
     ///
     /// # Errors
-    /// [`Damaged`] when a row is. The next step goes on behind it; where its key is not known there is no way around it.
+    /// [`Damaged`] if a row is damaged. The next step continues after that row. If its key is unknown, the scan cannot continue.
     pub(super) fn step(
         &mut self,
         turn: &Turn<'_>,
@@ -156,7 +153,7 @@ impl Pass {
         Ok(self.shards.is_empty())
     }
 
-    /// Reads rows of a shard while there is room; whether it has more.
+    /// Reads rows of a shard until the budget is used up. Returns whether the shard has more rows.
     fn read(
         &mut self,
         turn: &Turn<'_>,
@@ -190,7 +187,7 @@ impl Pass {
         Ok(more)
     }
 
-    /// Takes in the row at which it is.
+    /// Processes the current row, whose key is `self.after`.
     fn take(&mut self, retired: Hlc, value: Bytes) -> Result<(), Damaged> {
         let key = &self.after;
         let damaged = |what: String| Damaged {
@@ -220,7 +217,7 @@ impl Pass {
         Ok(())
     }
 
-    /// What was found, once it is worth a message or `last`.
+    /// Takes the rows found so far, if they fill a message or `last` is set.
     pub(super) fn take_found(&mut self, last: bool) -> Option<Vec<SentRow>> {
         let PassTask::Find { found, .. } = &mut self.job else {
             return None;

@@ -7,20 +7,20 @@ use crate::key::{NodeId, Row};
 use crate::limits::REPAIR_ROWS_NAMED;
 use crate::replica::Replica;
 
-/// How far the rows shared with one peer are compared.
+/// The progress of comparing rows with one peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PairProgress {
-    /// Shards that this node was to compare with the peer when everything was compared last, or is now.
+    /// The number of shards to compare with the peer in the current or most recent full sweep.
     pub shards: usize,
-    /// Shards of those that were compared.
+    /// How many of those shards have been compared.
     pub compared: usize,
-    /// Rows of those that differed; where too many did to be told apart, all of them.
+    /// The number of differing rows in those shards. If too many rows differ to identify them, all rows are counted.
     pub differing: u64,
-    /// Some of these rows.
+    /// A sample of the differing rows.
     pub rows: BTreeSet<Row>,
-    /// Rows that lacked something here and were made whole by the peer's, since the start.
+    /// The number of local rows repaired from this peer since startup.
     pub mended: u64,
-    /// Bytes said to the peer and by it for all that, since the start.
+    /// The bytes of repair messages sent to and received from this peer since startup.
     pub bytes: u64,
 }
 
@@ -46,18 +46,18 @@ impl PairProgress {
     }
 }
 
-/// How far the rows of a replica are compared with those of its peers.
+/// The progress of comparing a replica's rows with those of its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RepairProgress {
-    /// How often all rows were begun to be compared in this start.
+    /// The number of full sweeps started since startup.
     pub begun: u64,
-    /// Whether they are being compared now.
+    /// Whether a sweep is running now.
     pub running: bool,
-    /// How long ago everything was compared last; `None` when never in this start.
+    /// The time since the last full sweep ended. `None` if no sweep has ended since startup.
     pub ended: Option<Duration>,
-    /// Damaged rows that are to be fetched from a peer.
+    /// The number of damaged rows that remain to be fetched from a peer.
     pub damaged: usize,
-    /// By peer.
+    /// The progress for each peer.
     pub pairs: BTreeMap<NodeId, PairProgress>,
 }
 

@@ -26,37 +26,37 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 use crate::replica::{Replica, Standing};
 
-/// What a proposer wants of the next roster.
+/// The change that a proposer wants in the next roster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RosterChange {
-    /// Another replica's logs end.
+    /// End another replica's logs.
     Close(NodeId),
-    /// Its own term ends, if it has not, and it begins a new one.
+    /// End the proposer's own term, if it is still open, and start a new one.
     Begin,
-    /// The logs of all end, for good.
+    /// End the logs of all replicas permanently.
     Last,
-    /// Whatever was accepted is to be decided.
+    /// Decide the roster that was already accepted.
     Recover,
 }
 
-/// A proposal under way.
+/// A proposal in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct RosterProposal {
     ballot: Ballot,
     since: Duration,
     want: RosterChange,
-    /// Who promised, and what each had accepted.
+    /// The replicas that have promised, each with the roster that it had accepted.
     promised: BTreeMap<NodeId, Option<(Ballot, Arc<Roster>)>>,
-    /// How far the logs that are to end are held among them.
+    /// For each log to be ended, the furthest position that any of those replicas has.
     held: Ends,
     /// The roster to be accepted, once it is known.
     roster: Option<Arc<Roster>>,
-    /// Whether everybody was asked to accept it.
+    /// Whether the accept requests have been sent.
     asked: bool,
     accepted: BTreeSet<NodeId>,
 }
 
-/// A roster that this node will accept when it holds the entries up to its ends.
+/// A roster that this node will accept once it has the entries up to the roster's ends.
 #[derive(Clone, Debug)]
 pub(crate) struct DeferredAccept {
     from: NodeId,
@@ -65,7 +65,7 @@ pub(crate) struct DeferredAccept {
 }
 
 impl Replica {
-    /// Proposes the next roster of each own set where one is due.
+    /// Proposes the next roster for each of this node's replica sets in which a change is due.
     pub(crate) fn propose_rosters(&mut self, turn: &mut Turn<'_>) {
         for set in self.own_sets() {
             if let Some(want) = self.due(turn.now.monotonic, &set) {
@@ -74,7 +74,7 @@ impl Replica {
         }
     }
 
-    /// The sets of several replicas that this node is in.
+    /// The replica sets that contain this node and at least one other.
     fn own_sets(&self) -> Vec<ReplicaSet> {
         let mine = |set: &&ReplicaSet| set.nodes.len() > 1 && set.has(self.me.node);
         self.membership
@@ -86,7 +86,7 @@ impl Replica {
             .collect()
     }
 
-    /// What this node is to propose of the next roster now.
+    /// The roster change that this node should propose now, if any.
     fn due(&self, now: Duration, set: &ReplicaSet) -> Option<RosterChange> {
         let kept = self.membership.rosters.kept.get(set)?;
         let attempt = Duration::from_millis(SEAL_ATTEMPT_MS);
@@ -99,7 +99,7 @@ impl Replica {
         }
         let me = self.me.node;
         let gone = |node: &NodeId| *node != me && self.is_gone(now, *node);
-        // As a rule the first of those that are there proposes, and the others have nothing left to do.
+        // Normally the first live replica proposes. The others wait, and then find nothing left to do.
         let before = set.nodes.iter().take_while(|node| **node != me);
         let turn_of = before.filter(|node| !gone(node)).count() as u32;
         let patience = Duration::from_millis(SEAL_TURN_MS) * turn_of;
@@ -110,11 +110,11 @@ impl Replica {
         if self.may_configure() {
             return Some(RosterChange::Last);
         }
-        // Its own promise refuses it, too, should its proposal have come to nothing.
+        // The node's own promise can also reject its entries, if its proposal failed.
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
-            // Before its peers have answered it would put what it had not finished into a fresh log.
+            // Before peers confirm the store, a new term would put the uncommitted entries into a new log.
             let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
                 && now < self.membership.held_back.until
                 && !self.rules.broken(Mutant::LetInInDoubt);
@@ -150,7 +150,7 @@ impl Replica {
             asked: false,
             accepted: BTreeSet::new(),
         });
-        // Its own promise comes last: if the others hear who is to be closed, nobody refuses anything.
+        // The proposer promises last. If the others can still hear the suspect, no replica then rejects its entries.
         for node in set.nodes.iter().filter(|node| **node != me) {
             self.ask_promise(turn, set, *node);
         }
@@ -181,7 +181,7 @@ impl Replica {
         self.send(turn, to, Message::Roster(prepare));
     }
 
-    /// Another replica of this region says something about the roster.
+    /// Handles a roster message from another replica in this region.
     pub(crate) fn on_decree(&mut self, turn: &mut Turn<'_>, from: NodeId, decree: Decree) {
         if !self.is_near(from) {
             return;
@@ -237,7 +237,7 @@ impl Replica {
         }
     }
 
-    /// The proposal that an answer names.
+    /// Finds the proposal with this ballot.
     fn proposing(&mut self, ballot: Ballot) -> Option<(ReplicaSet, &mut RosterState)> {
         let named = |kept: &RosterState| kept.proposal.as_ref().is_some_and(|p| p.ballot == ballot);
         let mut kept = self.membership.rosters.kept.iter_mut();
@@ -281,8 +281,8 @@ impl Replica {
         self.send(turn, from, Message::Roster(promised));
     }
 
-    /// Promises a ballot for the next roster of a set, whatever it is to say: what was
-    /// proposed under a lower one comes to nothing from now on, unless it was accepted here before. Tells all of that.
+    /// Promises a ballot for the next roster of a set, regardless of its content. Proposals under lower ballots then fail, unless this
+    /// replica has already accepted them. Returns the resulting acceptor state.
     pub(crate) fn promise_next_roster(
         &mut self,
         turn: &mut Turn<'_>,
@@ -298,9 +298,9 @@ impl Replica {
         Some(self.membership.rosters.kept.get(&set)?.acceptor.clone())
     }
 
-    /// This node's earlier logs are to end, with the other replicas of this region: it refuses their entries itself, durably, until
-    /// a roster lets it begin new ones.
-    pub(crate) fn refuse_oneself(&mut self, turn: &mut Turn<'_>) {
+    /// Starts to end this node's earlier logs, in agreement with the other replicas of this region. The node durably rejects entries of
+    /// those logs until a roster lets it start new ones.
+    pub(crate) fn fence_own_logs(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
             if let Some(kept) = self
@@ -317,7 +317,7 @@ impl Replica {
         }
     }
 
-    /// Takes over what another replica of this region promised, accepted and refuses.
+    /// Merges the promises, accepted roster and fences of another replica in this region into the local acceptor.
     pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, set: ReplicaSet, other: &Acceptor) {
         if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
             let before = kept.acceptor.clone();
@@ -346,7 +346,7 @@ impl Replica {
         self.send(turn, to, Message::Roster(refused));
     }
 
-    /// How far the logs of some replicas are held here that have not ended.
+    /// The local positions of the logs of these replicas, except logs that have ended.
     pub(crate) fn open_logs(&self, set: &ReplicaSet, of: &[NodeId]) -> Ends {
         let mut held = Ends::new();
         for shard in self.shards_of(set) {
@@ -397,7 +397,7 @@ impl Replica {
         }
     }
 
-    /// A majority promised: goes on with what was accepted already, else with what is wanted.
+    /// Selects the roster after a majority has promised: the newest accepted roster if there is one, otherwise the proposer's own.
     fn choose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
@@ -405,7 +405,7 @@ impl Replica {
         let Some(proposal) = &kept.proposal else {
             return;
         };
-        // What this node accepted itself counts whether its own promise came by or not: else nobody might recover it.
+        // This node's own accepted roster counts even without its promise. Otherwise no replica might ever recover that roster.
         let accepted = proposal.promised.values().flatten();
         let accepted = accepted.chain(&kept.acceptor.accepted);
         let newest = accepted.max_by_key(|(ballot, _)| *ballot);
@@ -419,12 +419,12 @@ impl Replica {
                 (proposal, _) => *proposal = None,
             }
         }
-        // Should one of them forget its promise, this node can tell.
+        // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
         self.store_all_seen(turn);
         self.ask_accept(turn, set);
     }
 
-    /// The roster that a proposer wants; `None` when that is not to be had.
+    /// The roster that the proposer wants, or `None` if that change is not possible.
     fn wanted(
         &self,
         set: &ReplicaSet,
@@ -449,19 +449,19 @@ impl Replica {
         if proposal.want != RosterChange::Begin {
             return self.may_close(known, of).then(|| known.closing(of, ends));
         }
-        // Who begins again names the logs that nobody heard of: some were told that they are not empty.
+        // A replica that starts a new term also lists the logs that no other replica has. Some peers were told that they are not empty.
         for log in self.open_logs(set, &[me]).into_keys() {
             ends.entry(log).or_insert(0);
         }
         let mut opening = known.opening(me, ends);
         if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
-            // Rosters outlive an eviction, entries that only this region held do not: sessions would wait for them for ever.
+            // Rosters survive an eviction, but entries that only this region had do not. Sessions would wait for them forever.
             opening = opening.shortened(me, |shard, origin| self.held_to(shard, origin));
         }
         Some(opening)
     }
 
-    /// The logs that a roster ends and that are not held here up to there, with how far they are.
+    /// The logs of which this replica lacks entries up to the roster's ends, each with its local position.
     fn lacking(&self, known: &Roster, roster: &Roster) -> Ends {
         let here = |((shard, origin), end): (&(ShardId, Origin), &Seq)| {
             let held = self.held_to(*shard, *origin);
@@ -471,7 +471,7 @@ impl Replica {
         roster.new_ends(known).filter_map(here).collect()
     }
 
-    /// Asks everybody to accept the proposed roster, once the entries up to its ends are here.
+    /// Sends accept requests for the proposed roster to all replicas, once this node has the entries up to its ends.
     fn ask_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
@@ -538,7 +538,7 @@ impl Replica {
         }
         kept.accepted_at = accepted_at;
         self.store_acceptor(turn, &set);
-        // What was said before did not name this roster: nobody may go on from there.
+        // Earlier statements did not mention this roster. Leave a gap in the pushes, so that no peer builds on those statements.
         for peer in self.peers.values_mut() {
             peer.skip_push();
         }
@@ -569,7 +569,7 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// A proposal was refused: others decide, or it is tried again with a higher ballot.
+    /// Handles a rejected proposal. Either another replica decides the roster, or this node retries with a higher ballot.
     fn on_roster_refused(&mut self, turn: &Turn<'_>, ballot: Ballot, promised: Ballot) {
         let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
         let now = turn.now.monotonic;
@@ -579,7 +579,7 @@ impl Replica {
         }
     }
 
-    /// Somebody needs what lies behind these prefixes, committed or not.
+    /// Sends the entries after these positions, committed or not, to a replica that lacks them.
     fn on_lacks(&mut self, turn: &mut Turn<'_>, from: NodeId, lacking: &Ends) {
         let mut budget = PULL_BYTES_MAX;
         let mut tails = Vec::new();
@@ -599,7 +599,7 @@ impl Replica {
                 }
             };
             if run.entries.is_empty() {
-                // Dropped: it gets the shard's rows first.
+                // The entries were truncated. The replica must copy the shard's rows first.
                 continue;
             }
             tails.push(Tail {
@@ -615,7 +615,7 @@ impl Replica {
         }
     }
 
-    /// Entries of logs that are to end: whoever accepts their ends has to hold them. They are not acknowledged.
+    /// Stores entries of logs that are being ended, which a replica needs before it accepts their ends. Does not acknowledge them.
     fn on_tails(&mut self, turn: &mut Turn<'_>, tails: Vec<Tail>) {
         let shards: BTreeSet<ShardId> = tails.iter().map(|tail| tail.shard).collect();
         for tail in tails {
@@ -626,7 +626,7 @@ impl Replica {
                 first,
                 mut entries,
             } = tail;
-            // Nothing behind the end: its writer may go on, and counts who holds that.
+            // Store nothing beyond the end. The writer may continue the log, and counts the replicas that have those entries.
             let wanted = (self.wanted_end(shard, origin) + 1).saturating_sub(first);
             entries.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
             if self.has_ended(shard, origin, term) || entries.is_empty() {
@@ -654,7 +654,7 @@ impl Replica {
         }
     }
 
-    /// Where the rosters that wait for entries end a log; 0 where none does.
+    /// The end of a log according to the rosters that are waiting for entries. 0 if none of them ends the log.
     fn wanted_end(&self, shard: ShardId, origin: Origin) -> Seq {
         let Some(kept) = self.neighbours_of(shard) else {
             return 0;
@@ -666,7 +666,7 @@ impl Replica {
         ends.copied().max().unwrap_or(0)
     }
 
-    /// Whether a log of this region has ended, as far as is known here.
+    /// Whether this replica knows that a log of this region has ended.
     fn has_ended(&self, shard: ShardId, origin: Origin, term: Version) -> bool {
         self.shards.get(&shard).is_none_or(|held| {
             let roster = held.roster_of(self.me.node);

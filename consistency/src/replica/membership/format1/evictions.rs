@@ -16,22 +16,23 @@ use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 
-/// What peers have told.
+/// The evictions that peers have reported in heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedEvictions {
-    /// Which eviction of this node's own region each of them knows.
+    /// For each peer, the eviction of this node's region that it knows.
     mine: BTreeMap<NodeId, Hlc>,
-    /// Who says evictions that are not believed here.
+    /// The evictions that this node has not adopted, each with the peers that report it.
     said: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
 }
 
 impl Replica {
     pub(crate) fn evict_in_format_1(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         self.learn_eviction(turn, eviction);
-        self.tell_votes(turn);
+        self.send_heartbeats_now(turn);
     }
 
-    /// The evictions that no configuration has, and, with any, whose stores began after one.
+    /// The evictions that are not in the configuration. If there are any, also returns the nodes whose stores were created after an
+    /// eviction.
     pub(crate) fn undecided_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let known = &self.membership.evicted.known;
         let all = known.regions.values().copied();
@@ -48,12 +49,12 @@ impl Replica {
         (evicted, renewed)
     }
 
-    /// Whether a peer knows of this eviction of the own region.
+    /// Whether a peer has reported this eviction of this node's region.
     pub(crate) fn has_told_eviction(&self, node: NodeId, eviction: &Eviction) -> bool {
         self.membership.hearsay.mine.get(&node) == Some(&eviction.at)
     }
 
-    /// A peer tells of such evictions.
+    /// Handles the undecided evictions in a peer's heartbeat.
     pub(crate) fn hear_undecided_evictions(
         &mut self,
         turn: &mut Turn<'_>,
@@ -68,13 +69,13 @@ impl Replica {
         let mine = evictions.iter().find(|it| it.region == self.me.region);
         let mine = mine.map_or(Hlc::ZERO, |it| it.at);
         self.membership.hearsay.mine.insert(from, mine);
-        // That of its own region first: it says what the others are worth.
+        // Handle the eviction of the sender's own region first, because it determines whether its other reports count.
         let region = self.topology.region_of(from);
         let mut ordered = evictions.to_vec();
         ordered.sort_by_key(|it| Some(it.region) != region);
         for eviction in ordered {
-            // A store that went back in time may know of one that was given up since: that of two which excluded each other. Who knows
-            // nothing any more listens to everybody.
+            // A rolled-back store may report an eviction that has since been withdrawn because it conflicted with another one. A node that
+            // has lost its data accepts reports from every peer.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
             if counts && self.believes(turn, from, eviction, evictions) {
@@ -86,8 +87,9 @@ impl Replica {
         }
     }
 
-    /// Whether an eviction counts that a peer tells of: if it leaves a quorum of each shard beside those known already, and the peer
-    /// was not evicted itself. Else, before the first version, when a quorum tells of it; known ones count no more then, unless the peer knows them, too.
+    /// Whether to adopt an eviction that a peer reports. It is adopted if the peer is not evicted itself, and every shard keeps a quorum
+    /// despite this and the known evictions. Otherwise it is adopted only before the first configuration version, once a quorum reports it.
+    /// The peer's evictions then replace the known ones.
     fn believes(
         &mut self,
         turn: &mut Turn<'_>,
@@ -122,7 +124,7 @@ impl Replica {
         true
     }
 
-    /// Where what was decided leaves no quorum beside what was only told, the latter counts no more.
+    /// Discards the undecided evictions if they and the decided evictions together leave no quorum.
     pub(crate) fn yield_to_decided(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
         let stays = |node| !self.is_outdated(node);
         let yields = !self.undecided_evictions().0.is_empty() && !self.are_quorums(stays);
@@ -131,7 +133,7 @@ impl Replica {
         }
     }
 
-    /// Nothing counts but these.
+    /// Replaces all known evictions with these.
     fn take_over(&mut self, turn: &mut Turn<'_>, evictions: impl Iterator<Item = Eviction>) {
         for region in std::mem::take(&mut self.membership.evicted.known.regions).into_keys() {
             turn.delete(Family::Meta, layout::evicted(region));

@@ -18,7 +18,7 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::version::{Ballot, ShardEpoch};
 
-/// This node asks.
+/// The requesting side.
 impl Replica {
     pub(crate) fn fetch_in_format_1(&mut self, turn: &mut Turn<'_>, to: NodeId, fetch: Fetch) {
         let Need::Votes(rejoin) = fetch.need else {
@@ -36,10 +36,10 @@ impl Replica {
 
     fn asked_after_loss(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
         let loss = self.membership.loss.as_ref()?;
-        loss.fetches.open_question(shard, of)
+        loss.fetches.open_request(shard, of)
     }
 
-    /// A pull has brought all that a peer holds of a shard.
+    /// Handles a pull that has returned all of a peer's data for a shard.
     pub(crate) fn on_pulled_whole(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         if !self.may_configure()
             && self.is_hidden(shard)
@@ -54,7 +54,7 @@ impl Replica {
         let asked = asked.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
         match asked.map(|(round, _)| page_of(told, round)) {
             Some(Ok(page)) => self.on_page(turn, from, page),
-            // It is asked for again.
+            // The request will be repeated.
             Some(Err(_)) => turn.note(Note::DamageMet),
             None => {}
         }
@@ -90,7 +90,7 @@ fn page_of(told: Handover, round: u64) -> Decoded<Page> {
     Ok(page)
 }
 
-/// A peer asks.
+/// The holder's side.
 impl Replica {
     pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
         let fetch = Fetch {
@@ -118,7 +118,8 @@ fn handover_of(page: Page, after: Bytes) -> Handover {
         Some((key, Accepted { ballot, value }.to_record()))
     };
     let mut slots: Vec<_> = page.votes.into_iter().filter_map(slot).collect();
-    // The asker goes on behind the last slot that it is sent. Where a page ends with a promise, that is one of nothing.
+    // The requester continues after the last slot that it receives. If the page ends with a promise, send an empty one to mark the
+    // position.
     let is_promise = |next: &Bytes| slots.last().is_none_or(|(key, _)| key != next);
     if let Some(next) = page.next.filter(is_promise) {
         slots.push((next, Ballot::ZERO.to_record()));

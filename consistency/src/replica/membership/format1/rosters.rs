@@ -29,23 +29,23 @@ use crate::replica::stored::read_named;
 use crate::roster::{Acceptor, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version, longest};
 use crate::version::{Origin, Seq};
 
-/// What is kept of the replicas that hold the same shards in one region.
+/// The roster state of one replica set: the replicas that hold the same shards in one region.
 #[derive(Clone, Debug)]
 pub(crate) struct RosterState {
     /// The newest roster known to be chosen.
     pub(crate) known: Arc<Roster>,
-    /// The number of the newest heartbeat made before that was known.
+    /// The number of the last heartbeat sent before this node learned that roster.
     pub(crate) changed_at: u64,
-    /// What this node promised; nothing where it is none of them.
+    /// This node's acceptor state. Empty if the node is not in the set.
     pub(crate) acceptor: Acceptor,
-    /// When it accepted a roster that it does not know to be chosen, and how far its clock was.
+    /// The monotonic time and the timestamp at which this node accepted a roster that is not known to be chosen.
     pub(crate) accepted_at: (Duration, Hlc),
     pub(crate) proposal: Option<RosterProposal>,
-    /// A roster to be accepted once the entries up to its ends are here.
+    /// A roster to accept once this node has the entries up to its ends.
     pub(crate) waits: Option<DeferredAccept>,
-    /// Somebody refuses this node's entries: its term is over, or will be.
+    /// Whether a replica rejects this node's entries, which means that its term has ended or is about to end.
     pub(crate) refused: bool,
-    /// Nothing is proposed before.
+    /// The earliest time for the next proposal.
     pub(crate) pause_until: Duration,
 }
 
@@ -64,14 +64,14 @@ impl RosterState {
     }
 }
 
-/// All of them.
+/// The roster states of all replica sets.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rosters {
     pub(crate) kept: BTreeMap<ReplicaSet, RosterState>,
 }
 
 impl Rosters {
-    /// What is kept of a set, from now on.
+    /// Returns the state of a set, and creates it if necessary.
     fn keep(&mut self, set: &ReplicaSet) -> &mut RosterState {
         self.kept
             .entry(set.clone())
@@ -89,7 +89,7 @@ impl Rosters {
 }
 
 impl Replica {
-    /// Takes up what an earlier start knew and promised.
+    /// Loads the stored rosters and acceptor states at startup.
     pub(crate) fn restore_rosters(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         for held in self.shards.values() {
             let own = held.roster_set(self.me.node);
@@ -108,7 +108,7 @@ impl Replica {
         }
         for (set, kept) in &mut self.membership.rosters.kept {
             let key = layout::fence_of(set);
-            // The name of more nodes may begin with that of fewer.
+            // The key of a smaller set can be a prefix of the key of a larger set.
             read_named::<Acceptor>(reader, &key, |name, acceptor| {
                 if name == &key[..] {
                     kept.acceptor = acceptor;
@@ -118,7 +118,7 @@ impl Replica {
         Ok(())
     }
 
-    /// These shards are new here, or have other replicas: they go by the rosters of their replicas, of which some may be new, too.
+    /// Applies the rosters of their replica sets to shards that are new here or have new replicas. Some of those sets may be new too.
     pub(crate) fn keep_rosters_of(&mut self, shards: &[ShardId]) {
         for shard in shards {
             let placement = self.shards.get(shard).map(|held| held.placement.clone());
@@ -143,8 +143,8 @@ impl Replica {
         }
     }
 
-    /// The next heartbeats carry all rosters: a peer leaves out those of whose shards it holds none.
-    pub(crate) fn tell_rosters_again(&mut self) {
+    /// Makes the next heartbeats carry all rosters, because a peer ignores a roster while it holds none of its shards.
+    pub(crate) fn resend_rosters(&mut self) {
         for kept in self.membership.rosters.kept.values_mut() {
             kept.changed_at = self.sessions.newest_ping() + 1;
         }
@@ -155,29 +155,29 @@ impl Replica {
         self.topology.region_of(*set.nodes.first()?)
     }
 
-    /// The shards of a set, as far as this node holds them too.
+    /// The shards of a set that this node also holds.
     pub(crate) fn shards_of(&self, set: &ReplicaSet) -> Vec<ShardId> {
         let has = |(_, held): &(&ShardId, &Shard)| held.placement.sets().any(|it| it == set);
         self.shards.iter().filter(has).map(|it| *it.0).collect()
     }
 
-    /// The set with which this node keeps a roster of a shard, or did.
+    /// The replica set with which this node keeps, or kept, a roster for a shard.
     pub(crate) fn own_set(&self, shard: ShardId) -> Option<&ReplicaSet> {
         self.shards.get(&shard)?.roster_set(self.me.node)
     }
 
-    /// What is kept of it; `None` where there are too few to close one.
+    /// The roster state of that set. `None` if the set is too small to close a replica.
     pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&RosterState> {
         self.membership.rosters.kept.get(self.own_set(shard)?)
     }
 
-    /// Whether the logs of a shard in this region go by rosters.
+    /// Whether a shard's logs in this region follow rosters instead of seals.
     pub(crate) fn keeps_roster(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
         held.is_some_and(|it| it.goes_by_rosters(self.me.node))
     }
 
-    /// The term of what this node logs now. What it logs while it is closed goes behind the end of its old logs.
+    /// The term of the entries that this node logs now. While the node is closed, its entries go beyond the ends of its old logs.
     pub(crate) fn roster_term(&self, shard: ShardId) -> Version {
         let Some(kept) = self.neighbours_of(shard) else {
             return 0;
@@ -187,7 +187,7 @@ impl Replica {
         term.unwrap_or(if alone { kept.known.version() } else { 0 })
     }
 
-    /// The term in which this node may have its entries committed; `None` between two terms.
+    /// The term in which this node's entries can commit. `None` between two terms.
     pub(crate) fn open_roster_term(&self, shard: ShardId) -> Option<Version> {
         let (kept, term) = (self.neighbours_of(shard)?, self.roster_term(shard));
         let open =
@@ -195,7 +195,7 @@ impl Replica {
         (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
     }
 
-    /// Whether a neighbour's entries of a term are taken, or that term is over; `None` where it is not known yet.
+    /// Whether this node accepts a neighbour's entries of a term. `Some(false)` if the term has ended, and `None` if it is not known yet.
     pub(crate) fn roster_takes(&self, shard: ShardId, node: NodeId, term: Version) -> Option<bool> {
         let kept = self.neighbours_of(shard)?;
         let refused = kept.acceptor.refuses(node, term);
@@ -204,7 +204,7 @@ impl Replica {
         (takes || refused || kept.known.has_ended(node, term)).then_some(takes)
     }
 
-    /// Whether this node has promised to refuse the entries of a log.
+    /// Whether this node has promised to reject the entries of a log.
     pub(crate) fn is_fenced(&self, shard: ShardId, origin: Origin) -> bool {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let refuses = |kept: &RosterState| {
@@ -214,14 +214,14 @@ impl Replica {
         self.neighbours_of(shard).is_some_and(refuses)
     }
 
-    /// The newest roster that this node has accepted: what it states is to be believed by who knows one as new.
+    /// The version of the newest roster that this node has accepted. Only a peer that knows this version may rely on the node's statements.
     pub(crate) fn newest_accepted(&self, shard: ShardId) -> Version {
         let kept = self.neighbours_of(shard);
         kept.map_or(0, |it| it.acceptor.newest(&it.known))
     }
 
-    /// Up to when this node may believe itself: while it does not know whether a roster that it accepted is chosen,
-    /// somebody may write behind that moment whom it does not count.
+    /// The time up to which this node may rely on its own closed timestamp. If it has accepted a roster that is not known to be chosen, a
+    /// writer that it does not count may write after the time of that acceptance.
     pub(crate) fn own_word(&self, shard: ShardId) -> Hlc {
         let open = self
             .neighbours_of(shard)
@@ -229,7 +229,7 @@ impl Replica {
         open.map_or(Hlc(u64::MAX), |kept| kept.accepted_at.1)
     }
 
-    /// The times in which rosters say that a region's only replica may have lost writes.
+    /// The time ranges in which, according to rosters, a region's only replica may have lost writes.
     pub(crate) fn gaps_of_format_1(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
         let kept = self.membership.rosters.kept.iter();
         kept.flat_map(|(set, kept)| {
@@ -240,8 +240,9 @@ impl Replica {
         })
     }
 
-    /// This node votes again after a loss, and there is no configuration to say so. Where it is the only replica of its region, a roster
-    /// ends its logs where anybody holds them, and those of which others were only `told` before their first entry.
+    /// Ends the logs of a readmitted node in a cluster without a configuration. For shards of which the node is its region's only replica,
+    /// a roster ends each log at the last entry that any replica has. The logs in `told`, which peers may have only heard of, are ended
+    /// too.
     pub(crate) fn end_lost_logs(
         &mut self,
         turn: &mut Turn<'_>,
@@ -272,7 +273,7 @@ impl Replica {
         self.learn_roster(turn, &Arc::new(next));
     }
 
-    /// Rosters to be told since a heartbeat.
+    /// The rosters that have changed since the heartbeat with this number.
     pub(crate) fn rosters_since(&self, since: u64) -> Vec<Arc<Roster>> {
         let kept = self.membership.rosters.kept.values();
         let news = |kept: &&RosterState| since == 0 || kept.changed_at >= since;
@@ -280,7 +281,7 @@ impl Replica {
         changed.map(|kept| kept.known.clone()).collect()
     }
 
-    /// Rosters that this node accepted and does not know to be chosen, each by a shard that the peer holds too.
+    /// The rosters that this node has accepted and does not know to be chosen. Each is identified by a shard that the peer also holds.
     pub(crate) fn accepted_rosters(&self, to: NodeId) -> Vec<(ShardId, Version)> {
         let shared = self.peers.get(&to).map_or(&[][..], |peer| &peer.shared);
         let open = |(set, kept): (&ReplicaSet, &RosterState)| {
@@ -299,7 +300,7 @@ impl Replica {
             .collect()
     }
 
-    /// The shards of which a peer's word is not to be believed yet, and the roster that is missing.
+    /// The shards for which a peer's statements cannot be used yet, each with the roster version that this node lacks.
     pub(crate) fn unknown_rosters(
         &self,
         from: NodeId,
@@ -321,7 +322,7 @@ impl Replica {
         accepted.iter().flat_map(shards).collect()
     }
 
-    /// A roster is chosen: closed replicas count no more, and their logs end where it says.
+    /// Applies a chosen roster: closed replicas stop counting, and their logs end at the roster's positions.
     pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
         let set = roster.set();
         let is_known = |it: &RosterState| roster.version() <= it.known.version();
@@ -329,7 +330,7 @@ impl Replica {
             return;
         }
         let shards = self.shards_of(&set);
-        // What a region has lost matters also to who shares no shard with it: sessions come by.
+        // A region's lost writes also matter to nodes that share no shard with it, because sessions move between regions.
         if shards.is_empty() && roster.gaps().is_empty() {
             return;
         }
@@ -349,7 +350,7 @@ impl Replica {
         }
     }
 
-    /// Writes down a newer roster of a set, and returns the one before.
+    /// Stores a newer roster of a set, and returns the previous one.
     fn keep_roster(
         &mut self,
         turn: &mut Turn<'_>,
@@ -375,8 +376,8 @@ impl Replica {
         before
     }
 
-    /// A log that the roster does not name was empty when its term ended, whatever its writer had told of it. What is
-    /// told of a new term never comes before the roster.
+    /// Stops waiting for logs that the roster does not list. Such a log was empty when its term ended, regardless of what its writer had
+    /// stated. Statements about a new term never arrive before the roster.
     fn forget_unnamed(&mut self, shards: &[ShardId], before: &Roster, roster: &Roster) {
         let began = |node: &&NodeId| {
             let term = roster.term(**node);
@@ -395,7 +396,7 @@ impl Replica {
         }
     }
 
-    /// Writes down what this node promised.
+    /// Stores this node's acceptor state for a set.
     pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
@@ -407,20 +408,19 @@ impl Replica {
         turn.store(Family::Meta, layout::fence_of(set), &stored);
     }
 
-    /// Lets a shard know a roster.
+    /// Passes a roster to a shard's state.
     fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         if let Some(held) = self.shards.get_mut(&shard) {
             held.show_roster(shard, roster);
         }
     }
 
-    /// Logs of this region's replicas end: what lies before an end counts, what lies behind is nowhere any more, but
-    /// with its writer.
+    /// Ends logs of this region's replicas. Entries up to an end are committed, and only the writer keeps the entries beyond it.
     fn end_logs(&mut self, turn: &mut Turn<'_>, shard: ShardId, before: &Roster, roster: &Roster) {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
-        // Logs of an ended term that the roster does not name are empty.
+        // A log of an ended term is empty if the roster does not list it.
         let unnamed = |(origin, log): (&Origin, &LogState)| {
             let ended = roster.has_ended(origin.node, log.term) && log.applied == 0;
             (ended && !held.ends.contains_key(origin)).then_some((*origin, 0))
@@ -433,7 +433,7 @@ impl Replica {
         }
     }
 
-    /// Commits a log of this region up to its end in a term, and takes out what lies behind, but at its writer.
+    /// Commits a log of this region up to its end. Removes the entries beyond the end, unless this node is the writer.
     fn end_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, end: Seq) {
         let logged = self.held_to(shard, origin);
         if origin.node != self.me.node {
@@ -442,12 +442,12 @@ impl Replica {
         } else if end <= logged {
             self.commit_own(turn, shard, origin, end);
         } else {
-            // Others hold more of an own log than this store.
+            // Other replicas have more of this node's log than its own store has.
             self.lose_data(turn);
         }
     }
 
-    /// What a new roster means for this node, which is one of those it names.
+    /// Reacts to a new roster of a set that contains this node.
     fn follow_roster(
         &mut self,
         turn: &mut Turn<'_>,
@@ -457,7 +457,7 @@ impl Replica {
     ) {
         let me = self.me.node;
         if roster.is_last() {
-            self.membership.seal_anew();
+            self.membership.reset_sealer();
             let last = self.logs.origins().last();
             let has_log = |shard| {
                 self.shards
@@ -482,7 +482,7 @@ impl Replica {
         }
     }
 
-    /// Writes again what lies behind the ends of the own logs, in new ones if those are wanted.
+    /// Appends the entries beyond the ends of this node's logs again. With `wants_new`, they go to new logs.
     fn leave_logs(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], wants_new: bool) {
         if wants_new {
             self.renew_origin(turn);
@@ -491,7 +491,7 @@ impl Replica {
         for shard in shards {
             rest.extend(self.take_all_rest(turn, *shard));
         }
-        // Its neighbours take nothing before they know the roster.
+        // The neighbours reject these entries until they know the roster.
         let near = self
             .peers
             .iter()
@@ -502,7 +502,7 @@ impl Replica {
         self.publish_again(turn, rest);
     }
 
-    /// The rosters of regions whose sets have changed go with all their ends, unless they tell of a loss.
+    /// Deletes the rosters of regions whose replica sets have changed, including their log ends. Rosters that record lost writes are kept.
     pub(crate) fn forget_former_sets(&mut self, turn: &mut Turn<'_>) {
         let is_over = |(set, kept): &(&ReplicaSet, &RosterState)| {
             let has_changed = |region| self.moves().generations_of(region)[0] > 0;

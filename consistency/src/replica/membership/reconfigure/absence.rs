@@ -18,19 +18,19 @@ use crate::quorum::is_majority;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 
-/// The peers that do not answer during a move.
+/// The peers that do not respond during a move.
 #[derive(Debug, Default)]
 pub(crate) struct UnresponsivePeers {
     nodes: BTreeSet<NodeId>,
-    /// When it is looked at whether the move can do without just these.
+    /// When to check whether the move can continue without exactly these nodes.
     until: Duration,
-    /// What the next version is to say if it can.
+    /// The move state to propose for the next version, if the move can continue without them.
     proposed: Option<Moves>,
 }
 
-/// The others.
+/// The other nodes' side.
 impl Replica {
-    /// Looks who does not answer. An absent node proposes nothing: it may be the one that does not hear.
+    /// Tracks the unresponsive peers. An absent node proposes nothing, because it may be the one that is cut off.
     pub(crate) fn watch_silence(&mut self, now: Duration) {
         let moves = self.moves();
         let silent = self.peers.iter();
@@ -51,11 +51,11 @@ impl Replica {
         };
     }
 
-    /// What the next version says if the move does without these. Who is absent stays so if that can be: deciders that miss different
-    /// nodes would take turns for ever.
+    /// The move state of the next version, if the move can continue without these nodes. Absent nodes stay absent if possible. Otherwise,
+    /// configuration voters that cannot reach different nodes would undo each other's versions forever.
     fn moves_without(&self, silent: &BTreeSet<NodeId>) -> Option<Moves> {
         let mut absent = silent.clone();
-        // Who is left of a replica set without its majority may have entries that it can not commit, and the others would wait for them.
+        // The survivors of a replica set without a majority may have entries that they cannot commit, and other nodes would wait for them.
         let sets = self
             .topology
             .shards()
@@ -71,7 +71,7 @@ impl Replica {
             .find_map(|it| moves.without(&self.topology, it, version))
     }
 
-    /// What the next version is to say of moves since nodes have become absent, or have caught up.
+    /// The move state for the next version, if nodes have become absent or have caught up.
     pub(crate) fn absences_due(&self) -> Option<Moves> {
         if self.stage().is_some() {
             return self.membership.silence.proposed.clone();
@@ -85,8 +85,8 @@ impl Replica {
         })
     }
 
-    /// What a new replica of a shard can not hear from absent nodes themselves: their closed timestamps, and how far their stores came.
-    pub(crate) fn tell_of_absent(
+    /// The closed timestamps and store sequences of absent nodes, which a new replica of a shard cannot get from those nodes directly.
+    pub(crate) fn report_absent_nodes(
         &mut self,
         turn: &Turn<'_>,
         shard: ShardId,
@@ -101,8 +101,9 @@ impl Replica {
         (statements, absent.into_iter().filter_map(seen).collect())
     }
 
-    /// Stands witness for absent nodes in the place of who leaves: else nobody might tell one that its store came back shorter.
-    pub(crate) fn hear_of_absent(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
+    /// Records the store sequences of absent nodes in place of a leaving node. Otherwise no peer might detect that one of those stores was
+    /// rolled back.
+    pub(crate) fn record_absent_nodes(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
             if !self.rules.broken(Mutant::AbsentUnwitnessed)
                 && self.peers.get_mut(node).is_some_and(|it| it.see(*seen))
@@ -112,8 +113,8 @@ impl Replica {
         }
     }
 
-    /// This node has done stage joint. An absent node's closed timestamp is of the shards that both held when it spoke last: for the new
-    /// ones only that counts which their holders have told.
+    /// Restricts the closed timestamps of absent nodes when this node completes the `joint` stage. Such a timestamp covers only the shards
+    /// that both nodes held when it was sent. For new shards, only the values that their other holders have relayed count.
     pub(crate) fn narrow_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for node in self.moves().absences.absent.clone() {
@@ -137,7 +138,8 @@ impl Replica {
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
                 self.set_closed_timestamp(turn, node, least);
-                // Other holders tell what the absent node wrote, not how long it vouched for a silent writer. `relayed` keeps what they told.
+                // Other holders relay what the absent node wrote, but not how long it vouched for an unresponsive writer. `relayed` keeps
+                // their values.
                 if let Some(peer) = self.peers.get_mut(&node)
                     && vouches
                     && !self.rules.broken(Mutant::AbsentVouchesOn)
@@ -149,21 +151,22 @@ impl Replica {
     }
 }
 
-/// The node that was absent.
+/// The absent node's side.
 impl Replica {
-    /// Whether stages have ended without this node, and it has not caught up.
+    /// Whether stages have ended without this node, and it has not caught up yet.
     pub(crate) fn has_missed(&self) -> bool {
         self.moves().absences.missed.contains_key(&self.me.node)
             && self.membership.moving.done() < self.moves().done
     }
 
-    /// Whether it may lack entries of former replicas of a shard for that reason.
+    /// Whether this node may lack entries from a shard's former replicas because it was absent.
     pub(crate) fn lacks_missed(&self, shard: ShardId) -> bool {
         self.membership.transfers.lacks_missed(shard) && !self.rules.broken(Mutant::MissedNothing)
     }
 
-    /// The replicas of a shard each of which has all that this node has missed: those that have done the most, if that is more.
-    pub(crate) fn hold_what_was_missed(&self, shard: ShardId) -> BTreeSet<NodeId> {
+    /// The replicas of a shard that each have everything that this node missed. These are the replicas that have completed the most stages,
+    /// provided that they are ahead of this node.
+    pub(crate) fn sources_of_missed_entries(&self, shard: ShardId) -> BTreeSet<NodeId> {
         let moves = self.moves();
         let held = self.shards.get(&shard).filter(|_| self.has_missed());
         let readers = held
@@ -178,8 +181,8 @@ impl Replica {
         nodes
     }
 
-    /// Writers that have left may have ended logs before what was stated of them: all is stated anew.
-    pub(crate) fn forget_what_was_stated(&mut self) {
+    /// Makes peers in other regions state all their logs again. A writer that has left may have ended a log before the stated position.
+    pub(crate) fn forget_remote_statements(&mut self) {
         let far = self.peers.keys().copied().filter(|it| !self.is_near(*it));
         for node in far.collect::<Vec<_>>() {
             self.forget_stated(node);

@@ -40,35 +40,35 @@ use crate::replica::{Replica, Timer};
 #[derive(Debug, Default)]
 pub(crate) struct ConfigurationConsensus {
     votes: ConfigurationVotes,
-    /// What somebody has asked this node for.
+    /// The change that this node has been asked to propose.
     proposal: Option<Proposal>,
     attempt: Option<ConfigurationAttempt>,
-    /// No attempt begins before.
+    /// The earliest time for the next attempt.
     next_at: Duration,
-    /// Since when a version is due that nobody has asked for.
+    /// Since when an automatic version, such as the next stage of a move, has been due.
     due_since: Option<Duration>,
 }
 
-/// What is stored of it.
+/// The durable part of the consensus state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct ConfigurationVotes {
-    /// 0 until it needs a name.
+    /// The name of this store. 0 until the store needs a name.
     store: StoreName,
     acceptor: Acceptor<Configuration>,
-    /// Whether those of an earlier store were taken over, for the next version.
+    /// Whether this store has recovered an earlier store's votes on the next version.
     are_taken_over: bool,
 }
 
 #[derive(Debug)]
 struct ConfigurationAttempt {
     ballot: Ballot,
-    /// Whether it is to name this node's store.
+    /// Whether the attempt proposes to list this node's store.
     names_store: bool,
-    /// Who promised, with which store.
+    /// The deciders that have promised, each with the name of its store.
     promised: BTreeMap<NodeId, StoreName>,
-    /// What was accepted under the highest ballot among them.
+    /// The value with the highest ballot that any of them has accepted.
     newest: Option<(Ballot, Arc<Configuration>)>,
-    /// What they were asked to accept, and who has.
+    /// The version in the accept requests, and the deciders that have accepted it.
     asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
 }
 
@@ -80,12 +80,12 @@ impl ConfigurationConsensus {
         })
     }
 
-    /// The name of this store; 0 while it has none.
+    /// The name of this store, or 0 if it has no name yet.
     pub(crate) fn store(&self) -> StoreName {
         self.votes.store
     }
 
-    /// A version is chosen: all that was about it is over.
+    /// Resets the state for the next version, after a version has been chosen.
     pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
         self.due_since = None;
@@ -96,25 +96,26 @@ impl ConfigurationConsensus {
         self.keep(turn, votes);
     }
 
-    /// The store may have lost votes: it counts no more under its name.
+    /// Discards the votes and the name of a store that may have lost votes.
     pub(crate) fn forget_votes(&mut self, turn: &mut Turn<'_>) {
         self.attempt = None;
         self.keep(turn, ConfigurationVotes::default());
     }
 
-    /// A decider has started anew, perhaps on an empty disk. It may then help to choose another version, unaware of what it had accepted.
+    /// Stops counting the acceptance of a decider that has restarted. Its disk may be empty, so it could help to choose another version
+    /// without knowing what it had accepted.
     pub(in crate::replica::membership) fn forget_acceptance(&mut self, of: NodeId) {
         if let Some((_, accepted)) = self.attempt.as_mut().and_then(|it| it.asked.as_mut()) {
             accepted.remove(&of);
         }
     }
 
-    /// Whether somebody waits for a version.
+    /// Whether a requested change is pending.
     pub(in crate::replica::membership) fn has_proposal(&self) -> bool {
         self.proposal.is_some()
     }
 
-    /// An attempt may begin at once.
+    /// Allows the next attempt to start immediately.
     pub(in crate::replica::membership) fn hurry(&mut self) {
         self.next_at = Duration::ZERO;
     }
@@ -148,9 +149,9 @@ impl Encode for ConfigurationVotes {
     }
 }
 
-/// Who proposes.
+/// The proposer's side.
 impl Replica {
-    /// Somebody wants the next version.
+    /// Handles a request to propose the next version.
     pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
         let fits = proposal.after == self.version() && self.changed(&proposal.change).is_some();
         if fits && self.may_configure() {
@@ -162,7 +163,7 @@ impl Replica {
         }
     }
 
-    /// This node itself wants the next version.
+    /// Proposes a change on this node's own initiative.
     pub(in crate::replica::membership) fn propose_change(
         &mut self,
         turn: &mut Turn<'_>,
@@ -176,7 +177,7 @@ impl Replica {
         self.on_propose(turn, proposal);
     }
 
-    /// The present version with a change; `None` where that can not be made.
+    /// The current configuration with a change applied. `None` if the change is not allowed.
     fn changed(&self, change: &Change) -> Option<Configuration> {
         let known = self.configuration().map(|it| (**it).clone());
         let mut next = known.unwrap_or_else(|| Configuration::of_files(self.topology.clone()));
@@ -221,12 +222,12 @@ impl Replica {
         Some(next)
     }
 
-    /// Who decides the next version.
+    /// The configuration voters for the next version.
     pub(crate) fn deciders(&self) -> Voters {
         deciders(self.established())
     }
 
-    /// What the next version is to say of moves, where they go on without anybody asking.
+    /// The move state for the next version, if a move can advance automatically.
     fn moves_due(&self) -> Option<Moves> {
         let is_done = match self.rules.broken(Mutant::LeavesEarly) {
             true => self.membership.moving.done() == self.moves().since,
@@ -238,7 +239,7 @@ impl Replica {
         }
     }
 
-    /// The present version with what has to follow without anybody asking, if anything has.
+    /// The current configuration with the automatic changes that are due. `None` if there are none.
     fn version_due(&self) -> Option<Configuration> {
         let known = self.configuration()?;
         let (moves, evictions) = (self.moves_due(), self.evictions_due());
@@ -250,7 +251,8 @@ impl Replica {
         Some(next)
     }
 
-    /// Whether this node is to propose that now. As a rule the first decider does, and the others have nothing left to do.
+    /// Whether this node should propose the automatic changes now. Normally the first decider proposes them. The others wait, and then find
+    /// nothing left to do.
     fn is_turn_to_propose(&mut self, now: Duration) -> bool {
         if self.version_due().is_none() || !self.is_decider() {
             return false;
@@ -264,7 +266,7 @@ impl Replica {
         now >= *self.membership.deciding.due_since.get_or_insert(now) + patience
     }
 
-    /// Whether every node reads a format with configurations.
+    /// Whether every node can read a stored format that has configurations.
     pub(crate) fn may_configure(&self) -> bool {
         self.membership.configuration.is_some()
             || self.membership.format >= u64::from(FORMAT_CONFIGURED)
@@ -275,7 +277,7 @@ impl Replica {
         self.membership.format >= u64::from(crate::configuration::FORMAT_3)
     }
 
-    /// The deciders that do not answer or vote, if too few are left to decide the next version.
+    /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {
             Some(peer) => peer.is_voting(now),
@@ -287,7 +289,7 @@ impl Replica {
         }
     }
 
-    /// Begins an attempt where one is due: for a proposal, to name this store, or to decide what was accepted and left.
+    /// Starts an attempt if one is due: to propose a change, to list this store, or to decide a version that was accepted but not chosen.
     pub(crate) fn look_after_chain(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if now < self.membership.deciding.next_at || self.is_removed() {
@@ -298,9 +300,9 @@ impl Replica {
             .deciding
             .proposal
             .take_if(|it| now >= it.deadline);
-        // Its ballot has to be above all that the lost store may have promised.
+        // The ballot must be higher than any that the lost store may have promised.
         let names_store = self.membership.configuration.is_some()
-            && (self.votes() || self.is_taking_votes())
+            && (self.votes() || self.is_recovering_votes())
             && self.deciders().contains(self.me.node)
             && !self.is_named();
         let is_left = self.membership.deciding.votes.acceptor.value.is_some();
@@ -322,12 +324,12 @@ impl Replica {
             newest: None,
             asked: None,
         });
-        self.look_at_chain_in(now, CHAIN_ATTEMPT_MS);
-        self.tell_deciders(turn, &Chain::Prepare { version, ballot });
+        self.schedule_chain_timer(now, CHAIN_ATTEMPT_MS);
+        self.send_to_deciders(turn, &Chain::Prepare { version, ballot });
     }
 
-    /// At a moment drawn by chance, so that two who propose do not outbid each other for ever.
-    fn look_at_chain_in(&mut self, now: Duration, about_ms: u64) {
+    /// Sets the chain timer with random jitter, so that two proposers do not preempt each other forever.
+    fn schedule_chain_timer(&mut self, now: Duration, about_ms: u64) {
         self.timers
             .remove(&(self.membership.deciding.next_at, Timer::Chain));
         self.membership.deciding.next_at =
@@ -335,13 +337,13 @@ impl Replica {
         self.set_timer(self.membership.deciding.next_at, Timer::Chain);
     }
 
-    fn tell_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
+    fn send_to_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
         for node in self.deciders().nodes() {
             self.send(turn, node, Message::Chain(word.clone()));
         }
     }
 
-    /// Whose votes this node counts.
+    /// The nodes whose votes this proposer counts.
     fn asked(&self) -> Voters {
         match self
             .membership
@@ -365,13 +367,13 @@ impl Replica {
         }
     }
 
-    /// A store that is not named counts from the moment in which the promises of an attempt cover the deciders: whatever an earlier store
-    /// has helped to choose is among what they tell, and nothing that it has promised comes to anything later.
-    fn take_over_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
+    /// Recovers the votes of an unlisted store, once the deciders that have not promised cannot form a quorum. The promises then include
+    /// every value that an earlier store helped to choose, and no proposal that the earlier store promised can succeed later.
+    fn recover_decider_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
         let is_covered = self
             .deciders()
             .covers(|it| attempt.promised.contains_key(&it))
-            || self.nobody_knows_more(turn.now.monotonic, attempt)
+            || self.no_peer_knows_more(turn.now.monotonic, attempt)
             || self.rules.broken(Mutant::DeciderTakesFromOne);
         if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
             return;
@@ -395,18 +397,18 @@ impl Replica {
         );
         attempt.promised.insert(self.me.node, votes.store);
         self.membership.deciding.keep(turn, votes);
-        // Should one of them forget its promise, this node can tell.
+        // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
         self.store_all_seen(turn);
     }
 
-    /// Where a quorum of deciders has lost its disks: whether all the others have promised, and no node has a later version. What the lost
-    /// ones had chosen alone then is gone with them, and nobody has acted on it.
-    fn nobody_knows_more(&self, now: Duration, attempt: &ConfigurationAttempt) -> bool {
+    /// Whether all deciders that still have their data have promised, and no node has a later version. This covers the case that a quorum
+    /// of deciders has lost its disks: a version that only they had chosen is gone, and no node has acted on it.
+    fn no_peer_knows_more(&self, now: Duration, attempt: &ConfigurationAttempt) -> bool {
         let deciders = self.deciders();
         self.peers.iter().all(|(node, peer)| {
             let is_heard =
                 peer.reachable(now) && peer.last_ping.is_some() && !self.is_outdated(*node);
-            // A lost decider may vote already. Until it has heard this start, it counts what this node's lost store has accepted.
+            // A lost decider may already vote. Until it has heard of this start, it counts the acceptance of this node's lost store.
             let is_spared =
                 peer.lost && (peer.echoed > 0 || self.rules.broken(Mutant::LostDeciderUntold));
             is_heard
@@ -433,21 +435,22 @@ impl Replica {
         {
             attempt.newest = accepted;
         }
-        self.take_over_votes(turn, &mut attempt);
+        self.recover_decider_votes(turn, &mut attempt);
         if self.are_enough(|it| attempt.promised.contains_key(&it)) {
             let newest = attempt.newest.take().map(|(_, newest)| newest);
             let Some(next) = newest.or_else(|| self.wanted_version(&attempt)) else {
                 return;
             };
             attempt.asked = Some((next.clone(), BTreeSet::new()));
-            // Should one of them forget its promise, this node can tell.
+            // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
             self.store_all_seen(turn);
-            self.tell_deciders(turn, &Chain::Accept { ballot, next });
+            self.send_to_deciders(turn, &Chain::Accept { ballot, next });
         }
         self.membership.deciding.attempt = Some(attempt);
     }
 
-    /// The version that this node wants, where none was accepted. One that was left at this node alone is decided all the same.
+    /// The version to propose if no promise contained an accepted value. If nothing else is due, this is a version that only this node has
+    /// accepted.
     fn wanted_version(&self, attempt: &ConfigurationAttempt) -> Option<Arc<Configuration>> {
         let (known, deciding) = (self.configuration(), &self.membership.deciding);
         let mut next = match (&deciding.proposal, known) {
@@ -467,7 +470,7 @@ impl Replica {
         Some(Arc::new(next))
     }
 
-    /// A version that says this of moves. Where that ends one, it names the stores of those who decide from then on.
+    /// The configuration with this move state. If that ends a move, the result also lists the stores of the new deciders.
     fn with_moves(&self, known: &Configuration, moves: Moves) -> Configuration {
         let mut next = known.clone();
         next.moves = moves;
@@ -504,9 +507,9 @@ impl Replica {
     }
 }
 
-/// Every node.
+/// Every node's side.
 impl Replica {
-    /// Somebody says something about the configuration.
+    /// Handles a message of the configuration protocol.
     pub(crate) fn on_chain(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Chain) {
         match word {
             Chain::Chosen(chosen) => self.on_chosen_version(turn, from, &chosen),
@@ -530,13 +533,13 @@ impl Replica {
                     .as_ref()
                     .is_some_and(|it| it.ballot == ballot)
                 {
-                    self.look_at_chain_in(turn.now.monotonic, CHAIN_REFUSED_MS);
+                    self.schedule_chain_timer(turn.now.monotonic, CHAIN_REFUSED_MS);
                 }
             }
         }
     }
 
-    /// Promises a ballot, or accepts a version under it.
+    /// Promises a ballot or, if `next` is set, accepts that version under the ballot.
     fn vote_on_version(
         &mut self,
         turn: &mut Turn<'_>,
@@ -551,14 +554,14 @@ impl Replica {
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
-        // The first version may need a region of whose eviction its proposer has not heard.
+        // The first version may depend on a region whose eviction its proposer does not know of.
         let is_evicted =
             |it| self.is_evicted(it) && !self.rules.broken(Mutant::FirstBesideEviction);
         let counts = match self.votes() {
             true if self.configuration().is_none() => !self.deciders().nodes().any(is_evicted),
             true => remembers,
-            // Its own vote may be needed for the version that tells of its loss.
-            false => remembers && self.is_taking_votes(),
+            // This node's own vote may be needed for the version that records its loss.
+            false => remembers && self.is_recovering_votes(),
         };
         let fits = next.is_none_or(|next| self.fits(next));
         if version > self.version() + 1
@@ -589,12 +592,12 @@ impl Replica {
         self.membership.deciding.keep(turn, votes);
         if self.membership.deciding.attempt.is_none() && self.membership.deciding.proposal.is_none()
         {
-            // The one who asks is given the time to finish.
-            self.look_at_chain_in(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
+            // Give the proposer time to finish.
+            self.schedule_chain_timer(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
         }
         match answer {
             Ok(answer) => self.send(turn, to, Message::Chain(answer)),
-            // The question came twice.
+            // A duplicate request.
             Err(nack) if nack.promised == ballot => {}
             Err(_) => self.send(turn, to, Message::Chain(Chain::Refused { ballot })),
         }
@@ -605,12 +608,12 @@ impl Replica {
         self.membership.deciding.votes.acceptor.value.as_ref()
     }
 
-    /// Whether this node is a decider, and remembers its votes as far as anybody knows.
+    /// Whether this node is a decider and is in the `Voting` state.
     fn is_decider(&self) -> bool {
         self.votes() && self.deciders().contains(self.me.node)
     }
 
-    /// Whether the configuration names this node's store. The only decider has nobody who could name another one.
+    /// Whether the configuration lists this node's store. A sole decider always counts as listed, because no other node could list it.
     fn is_named(&self) -> bool {
         let stores = self.membership.configuration.as_ref().map(|it| &it.stores);
         stores.is_some_and(|stores| {
@@ -618,7 +621,7 @@ impl Replica {
         }) || self.deciders().nodes().eq([self.me.node])
     }
 
-    /// The name of this store, which gets one if it has none.
+    /// Returns the name of this store, and generates one if necessary.
     pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
         if self.membership.deciding.votes.store == 0 {
             let votes = ConfigurationVotes {

@@ -41,7 +41,7 @@ const READ_OLD_HEARTBEATS: [Mutant; 4] = [
     Mutant::FormerVouches,
 ];
 
-/// The configuration that a store holds, and the topology to go by: the one that was applied, else that of the file.
+/// Loads the stored configuration and selects the topology: the applied topology if there is one, otherwise the one from the file.
 pub(crate) fn load(
     reader: &dyn Reader,
     file: Arc<Topology>,
@@ -58,13 +58,13 @@ impl Replica {
         self.membership.configuration.as_ref()
     }
 
-    /// Takes up which format all nodes read: an earlier start has heard them, and some may be away now.
+    /// Loads the format that all nodes can read. An earlier start learned it from the nodes, some of which may be unreachable now.
     pub(crate) fn restore_format(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         self.membership.format = read_meta(reader, layout::FORMAT)?.unwrap_or_default();
         Ok(())
     }
 
-    /// Every node reads this format.
+    /// Records that every node can read this format.
     pub(crate) fn on_format(&mut self, turn: &mut Turn<'_>, format: u8) {
         let format = u64::from(format);
         if format > self.membership.format {
@@ -88,15 +88,15 @@ impl Replica {
         }
     }
 
-    /// Whether a message may be read now, by the version under which it was said. A peer that is behind is sent the newest.
+    /// Whether a message may be processed now, given its sender's configuration version. Sends the newest version to a peer that is behind.
     pub(crate) fn hear_version(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let (from, theirs, message) = (envelope.from, envelope.configuration, &envelope.message);
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         if theirs < self.version() && is_heartbeat {
             self.tell_configuration(turn, from);
         }
-        // An older heartbeat has no closed timestamp for the shards that this node has taken on since. Or it is of a move that was
-        // taken back: it may state entries that are void by now, and vouch by a seal that was deleted.
+        // An older heartbeat has no closed timestamp for the shards that this node has gained since. It may also be from a move that was
+        // rolled back, so it may state entries that are now void, and vouch under a seal that was deleted.
         let moves = self.moves();
         let under_way = moves.under_way.as_ref();
         if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
@@ -115,14 +115,15 @@ impl Replica {
         if theirs <= self.version() || needs_none || self.rules.broken(Mutant::LinksLate) {
             return true;
         }
-        // It may have overtaken the version, which waits for its sender's disk. A heartbeat is of no use later.
+        // The message may have overtaken the version, which waits for the sender's disk. A deferred heartbeat would be useless.
         if !is_heartbeat && self.membership.early.len() < EARLY_MESSAGES_MAX {
             self.membership.early.push(envelope.clone());
         }
         false
     }
 
-    /// The sender is no peer. Where it has left the cluster, or this node has, it may not know that yet, and have nobody else to tell it.
+    /// Handles a message from a node that is not a peer. If either node has left the cluster, the sender may not know that yet and may have
+    /// no other way to learn it, so this sends it the configuration.
     pub(crate) fn tell_former(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
         let is_known = envelope.cluster == self.topology.cluster
             && self.topology.region_of(envelope.from).is_some();
@@ -132,7 +133,7 @@ impl Replica {
         }
     }
 
-    /// A peer says that a version is chosen.
+    /// Handles a chosen version received from a peer.
     pub(crate) fn on_chosen_version(
         &mut self,
         turn: &mut Turn<'_>,
@@ -150,12 +151,12 @@ impl Replica {
         }
     }
 
-    /// The deciders whose word this node needs to be sure that it knows every version that a lost store of it knew.
+    /// The deciders from which this node must still hear, to be sure that it knows every version that its lost store knew.
     pub(crate) fn deciders_unheard(&self) -> Vec<NodeId> {
         let (all, me) = (self.deciders(), self.me.node);
         let read = |node| self.peers.get(&node).filter(|it| it.last_ping.is_some());
         let heard = |node| read(node).is_some() || (node != me && self.is_outdated(node));
-        // The first version takes them all, so one can tell that there is none.
+        // The first version needs all deciders, so any one of them can confirm that no version exists.
         let is_none = self.version() == 0 && all.nodes().filter_map(read).any(|it| it.votes);
         if is_none || all.covers(heard) || self.rules.broken(Mutant::ReadmittedUninformed) {
             return Vec::new();
@@ -163,19 +164,19 @@ impl Replica {
         all.nodes().filter(|it| *it != me && !heard(*it)).collect()
     }
 
-    /// Whether this node can go by a version. Until shards have moved they lie where its own topology has them.
+    /// Whether this node can adopt a version. Before the first move, the version must place shards exactly as the local topology does.
     pub(crate) fn fits(&self, later: &Configuration) -> bool {
         let stays = || later.moves.since > 0 || same_places(&self.topology, &later.topology);
         !later.is_applied() || (may_follow(&self.topology, &later.topology) && stays())
     }
 
-    /// A version is chosen.
+    /// Applies a chosen version.
     pub(crate) fn learn_configuration(&mut self, turn: &mut Turn<'_>, chosen: &Arc<Configuration>) {
         if chosen.version <= self.version() {
             return;
         }
         if !self.fits(chosen) {
-            // This node's file has keyspaces of its own, under whose numbers rows may be stored.
+            // This node's topology file has different keyspaces, and rows may be stored under their numbers.
             turn.note(Note::Fenced);
             return;
         }
@@ -197,7 +198,7 @@ impl Replica {
         if self.topology.has(self.me.node) && !self.established().has(self.me.node) {
             self.eventual.recent_mut().note_join();
         }
-        // Also those that it removes.
+        // This includes the peers that the version removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.tell_configuration(turn, node);

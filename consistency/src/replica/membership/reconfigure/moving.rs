@@ -36,32 +36,33 @@ use crate::topology::Topology;
 /// The families in which a shard has records, in the order in which they are deleted.
 const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];
 
-/// What this node has done of moves.
+/// This node's progress in moves.
 #[derive(Debug, Default)]
 pub(crate) struct MigrationState {
-    /// The newest stage that this store has done.
+    /// The newest stage that this store has completed.
     done: u64,
-    /// Shards whose records are being deleted, each with the family and the key that this has come to. None is held before that ends.
+    /// The shards whose records are being deleted, each with the family and key that the deletion has reached. The node cannot hold such a
+    /// shard again until the deletion ends.
     leaving: BTreeMap<ShardId, (usize, Bytes)>,
-    /// When the timer is set for.
+    /// When the move timer fires.
     due: Duration,
-    /// Bytes of first copies for the move under way, since the start.
+    /// The bytes of initial copies received for the current move since startup.
     bytes_copied: u64,
     pub(in crate::replica::membership) history: HistoryCopies,
 }
 
-/// How a move is doing, as one node sees it.
+/// The status of a move, as seen by one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MoveStatus {
-    /// The nodes that were not heard to have done the present stage.
+    /// The nodes that have not reported completing the current stage.
     pub awaited: Vec<NodeId>,
-    /// Shards of which this node still has to get something in it.
+    /// The number of shards for which this node still has data to copy in the current stage.
     pub shards_left: usize,
-    /// Bytes that it has copied for the move since its start.
+    /// The bytes that this node has copied for the move since startup.
     pub bytes_copied: u64,
-    /// Shards that it holds no more, and whose records it is deleting.
+    /// The number of released shards whose records this node is deleting.
     pub shards_deleting: usize,
-    /// Whether it is no node of the cluster any more, or was given up.
+    /// Whether this node has left the cluster or was force-removed.
     pub is_removed: bool,
 }
 
@@ -80,7 +81,7 @@ impl MigrationState {
         Ok(moving)
     }
 
-    /// The newest stage that this store has done.
+    /// The newest stage that this store has completed.
     pub(crate) fn done(&self) -> u64 {
         self.done
     }
@@ -95,12 +96,16 @@ impl MigrationState {
         self.leaving.keys().copied()
     }
 
-    /// So many bytes more of a first copy have come.
+    /// Counts bytes received for an initial copy.
     pub(in crate::replica::membership) fn count_copied(&mut self, bytes: usize) {
         self.bytes_copied += bytes as u64;
     }
 
-    pub(in crate::replica::membership) fn keep_done(&mut self, turn: &mut Turn<'_>, stage: u64) {
+    pub(in crate::replica::membership) fn store_completed_stage(
+        &mut self,
+        turn: &mut Turn<'_>,
+        stage: u64,
+    ) {
         debug_assert!(
             stage == 0 || stage > self.done,
             "the completed stage only increases, until a data loss resets it"
@@ -111,7 +116,7 @@ impl MigrationState {
     }
 }
 
-/// What a configuration says of moves, or the lack of one.
+/// The move state of a configuration, or the empty state if there is no configuration.
 pub(crate) fn moves_of(configuration: Option<&Arc<Configuration>>) -> &Moves {
     static NONE: Moves = Moves {
         under_way: None,
@@ -128,7 +133,7 @@ pub(crate) fn moves_of(configuration: Option<&Arc<Configuration>>) -> &Moves {
     configuration.map_or(&NONE, |it| &it.moves)
 }
 
-/// The topology whose nodes decide versions and agree on the time: new ones do when the move has ended.
+/// The topology whose nodes decide versions and agree on the time. During a move, this is the old topology.
 pub(crate) fn established<'a>(
     topology: &'a Topology,
     configuration: Option<&'a Arc<Configuration>>,
@@ -137,13 +142,13 @@ pub(crate) fn established<'a>(
     under_way.map_or(topology, |it| &it.from)
 }
 
-/// The nodes that take part: those of a topology, and those that are leaving for it.
+/// The participating nodes: those in the topology, and those that are leaving in the current move.
 fn members(topology: &Topology, moves: &Moves) -> BTreeSet<NodeId> {
     let leaving = moves.under_way.iter().flat_map(|it| it.from.nodes());
     topology.nodes().chain(leaving).collect()
 }
 
-/// The peers of a node, with their regions; none for one that takes no part.
+/// The peers of a node, with their regions. Empty if the node does not participate.
 pub(crate) fn peers_of(
     me: NodeId,
     topology: &Topology,
@@ -157,7 +162,7 @@ pub(crate) fn peers_of(
         .collect()
 }
 
-/// The shards that a node is to hold. Those with the same replicas share their placement.
+/// The shards that a node should hold. Shards with the same replicas share one `Placement`.
 pub(crate) fn placed_at(
     me: NodeId,
     topology: &Topology,
@@ -176,13 +181,13 @@ pub(crate) fn placed_at(
     placed
 }
 
-/// Who has which role.
+/// Roles.
 impl Replica {
     pub(crate) fn moves(&self) -> &Moves {
         moves_of(self.membership.configuration.as_ref())
     }
 
-    /// How far the move under way has come.
+    /// The stage of the current move.
     pub(crate) fn stage(&self) -> Option<Stage> {
         self.moves().under_way.as_ref().map(|it| it.stage)
     }
@@ -192,17 +197,17 @@ impl Replica {
         established(&self.topology, self.membership.configuration.as_ref())
     }
 
-    /// The replicas of a shard, held here or not.
+    /// The replicas of a shard, whether or not this node holds it.
     pub(crate) fn placement_of(&self, shard: ShardId) -> Placement {
         Placement::of(&self.topology, self.moves(), shard)
     }
 
-    /// Whether this node writes a shard for clients.
+    /// Whether this node serves client writes to a shard.
     pub(crate) fn serves(&self, shard: ShardId) -> bool {
         self.is_among(shard, Placement::servers)
     }
 
-    /// Whether this node serves a request itself.
+    /// Whether this node serves a request itself instead of forwarding it.
     pub(crate) fn serves_request(&self, request: &Request) -> bool {
         self.is_among(request.command.shard(), self.role_for(request))
     }
@@ -216,7 +221,7 @@ impl Replica {
         }
     }
 
-    /// Whether this node serves reads of a shard below level strong.
+    /// Whether this node serves a shard's reads at levels weaker than `strong`.
     pub(crate) fn reads_shard(&self, shard: ShardId) -> bool {
         self.is_among(shard, Placement::readers)
     }
@@ -227,13 +232,13 @@ impl Replica {
         in_region.is_some_and(|nodes| nodes.contains(&me)) && !self.moves().gives_up(me)
     }
 
-    /// Whether a shard is new here, and may lack anything.
+    /// Whether this node is a new replica of a shard, and may still lack any of its data.
     pub(crate) fn is_learner(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
         held.is_some_and(|held| held.placement.is_learner(self.me.node))
     }
 
-    /// Whether a shard is held here, does not move, and nothing of it is on its way but entries.
+    /// Whether this node holds a shard that is not moving, and needs nothing for it except ordinary log entries.
     pub(crate) fn is_at_rest(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
         let stays = |it: &Shard| {
@@ -242,19 +247,19 @@ impl Replica {
         held.is_some_and(|it| it.copy.is_none() && stays(it)) && !self.lacks_missed(shard)
     }
 
-    /// Whether this node is none of the cluster any more, or was given up.
+    /// Whether this node has left the cluster or was force-removed.
     pub(crate) fn is_removed(&self) -> bool {
         let me = self.me.node;
         !(self.topology.has(me) || self.established().has(me)) || self.moves().gives_up(me)
     }
 
-    /// The newest stage that a peer was heard to have done, or this node has.
+    /// The newest stage that a node, which may be this one, is known to have completed.
     pub(crate) fn stage_done_by(&self, node: NodeId) -> u64 {
         let peer = self.peers.get(&node);
         peer.map_or(self.membership.moving.done, |it| it.stage_done)
     }
 
-    /// The nodes that the present stage waits for.
+    /// The nodes that the current stage waits for.
     pub(crate) fn awaited(&self) -> Vec<NodeId> {
         let moves = self.moves();
         let members = moves
@@ -282,9 +287,9 @@ impl Replica {
     }
 }
 
-/// Roles change.
+/// Role changes.
 impl Replica {
-    /// The configuration has other moves than `before`, or fewer shards.
+    /// Adapts to a configuration whose move state differs from `before`, or that has fewer shards.
     pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
         let is_other_move = begun(before) != begun(self.moves());
@@ -294,7 +299,7 @@ impl Replica {
             self.release_left_by_move(turn);
             self.forget_stated_in_move(before);
         }
-        let removed = self.meet_peers();
+        let removed = self.update_peers();
         if is_other_move {
             self.keep_rolled_back_peers(before, removed);
         }
@@ -309,15 +314,15 @@ impl Replica {
         self.forget_former_sets(turn);
         self.follow_committers(turn);
         self.vote_if_vouched_for(turn);
-        self.membership.ask_anew_after_loss();
+        self.membership.restart_recovery_requests();
         self.maintenance.abandon_collection();
         self.begin_stage(turn);
         self.restart_strong(turn);
         self.wake_all_sessions(turn);
     }
 
-    /// A move is over: releases the shards that it took away, or was bringing when it was taken back. The next move may bring them again
-    /// already, but deletions may have been forgotten in between without this node.
+    /// Releases the shards that a finished move took away, or that a rolled-back move was bringing. This is needed even if the next move
+    /// brings them back, because tombstones may have been collected without this node in between.
     fn release_left_by_move(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let has_moved_out = |it: &Placement| {
@@ -334,8 +339,8 @@ impl Replica {
         }
     }
 
-    /// A move was taken back in which seals may have shortened logs. A region's only replica can not take back what it has stated of
-    /// those, so where some of that is missing here it is to state all again.
+    /// Handles the rollback of a move in which seals may have shortened logs. A region's only replica cannot retract its statements about
+    /// those logs, so if this node lacks stated entries, the peer must state all its logs again.
     fn forget_stated_in_move(&mut self, before: &Moves) {
         let taken_back = before
             .under_way
@@ -351,23 +356,24 @@ impl Replica {
         }
     }
 
-    /// Stages may have ended that this store has not done: since the node was absent, or since another store of it did them.
+    /// Detects stages that ended although this store did not complete them. Either the node was absent, or another of its stores completed
+    /// them.
     fn notice_skipped_stage(&mut self, turn: &mut Turn<'_>, before: &Moves) {
         let me = self.me.node;
         if self.has_missed() {
-            self.forget_what_was_stated();
+            self.forget_remote_statements();
         }
         let is_new = !self.established().has(me) && self.stage() == Some(Stage::Learning);
         let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
-            // What it was told or sent so far was of other shards, or by nodes that had missed as much.
+            // The statements and data received so far were for other shards, or came from nodes that had missed the same stages.
             self.forget_closed_timestamps(turn);
             self.membership.loss = None;
             self.lose_data(turn);
         }
     }
 
-    /// No peer's writes are known to be here until it has stated all its logs again.
+    /// Resets the closed timestamp of every peer, until that peer has stated all its logs again.
     fn forget_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.forget_stated(node);
@@ -376,7 +382,7 @@ impl Replica {
     }
 
     /// Updates the set of peers, and returns the removed ones.
-    fn meet_peers(&mut self) -> BTreeMap<NodeId, Peer> {
+    fn update_peers(&mut self) -> BTreeMap<NodeId, Peer> {
         let peers = peers_of(self.me.node, &self.topology, self.moves());
         let removed = self
             .peers
@@ -390,7 +396,7 @@ impl Replica {
         removed
     }
 
-    /// Holds the shards that the configuration says, in the roles that it says.
+    /// Updates the shards that this node holds, and its roles in them, to match the configuration.
     pub(crate) fn place_shards(&mut self, turn: &mut Turn<'_>) {
         let placed = match self.rules.broken(Mutant::ZonesIgnored) {
             true => placed_at(self.me.node, &self.topology.without_zones(), self.moves()),
@@ -406,7 +412,7 @@ impl Replica {
         }
         let (mut changed, mut added) = (Vec::new(), Vec::new());
         for (shard, placement) in placed {
-            let placement = self.as_ruled(placement);
+            let placement = self.apply_placement_mutants(placement);
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
                 Some(held) => held.place(shard, placement),
@@ -430,15 +436,15 @@ impl Replica {
             peer.share(shared.map(|(shard, _)| *shard).collect());
         }
         self.count_anew(&changed);
-        // Who holds none of these may be the only one to know a roster that others need now.
-        self.tell_rosters_again();
+        // A peer that holds none of these shards may be the only one that knows a roster that others need now.
+        self.resend_rosters();
         self.keep_rosters_of(&changed);
         self.follow_writers(turn, &changed);
-        self.hide_also(&added);
+        self.hide_added_shards(&added);
     }
 
-    /// The placement as it is, unless a mutant does without one of two quorums, or lets everybody vote.
-    fn as_ruled(&self, placement: Arc<Placement>) -> Arc<Placement> {
+    /// Returns the placement unchanged, unless a mutant drops one of the two quorums or lets all replicas vote.
+    fn apply_placement_mutants(&self, placement: Arc<Placement>) -> Arc<Placement> {
         if self.rules.broken(Mutant::ReadOnlyVotes) {
             return Arc::new(placement.with_all_voting());
         }
@@ -451,7 +457,8 @@ impl Replica {
         }
     }
 
-    /// Holds a shard no more. A node that has left the cluster keeps the records: an operator may want what only it had.
+    /// Stops holding a shard. A node that has left the cluster keeps the records, because an operator may want data that only this node
+    /// had.
     fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         self.store_deferred_bookkeeping(turn);
         self.forget_deleted(shard);
@@ -463,7 +470,7 @@ impl Replica {
         };
         self.strong.forget_accepted(shard);
         self.membership.moving.history.reset(shard);
-        self.show_if_fetched(turn, shard);
+        self.unhide_if_fetched(turn, shard);
         if self.is_removed() {
             return;
         }
@@ -488,7 +495,7 @@ impl Replica {
             .insert(shard, (0, Bytes::new()));
     }
 
-    /// Finds out what the present stage asks of this node, unless it has done that.
+    /// Plans this node's transfers for the current stage, unless it has already completed the stage.
     pub(crate) fn begin_stage(&mut self, turn: &Turn<'_>) {
         self.membership.transfers = match self.membership.moving.done < self.moves().since {
             true => self.transfers_due(),
@@ -497,7 +504,7 @@ impl Replica {
         self.schedule_move(turn.now.monotonic);
     }
 
-    /// Whether a stage is under way, or this node has to make up for some.
+    /// Whether a stage is in progress, or this node must catch up on stages that it missed.
     fn has_stage(&self) -> bool {
         self.stage().is_some() || self.has_missed()
     }
@@ -511,7 +518,7 @@ impl Replica {
         }
     }
 
-    /// Time to go on with the stage, and with deleting.
+    /// Continues the current stage and the deletion of released shards.
     pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
         self.delete_some(turn);
         let since = self.moves().since;
@@ -519,7 +526,7 @@ impl Replica {
             self.transfer_some(turn);
             self.copy_some_history(turn);
             self.propose_untaken(turn);
-            // It may have found just now that it has lost data.
+            // The calls above may have revealed that this node has lost data.
             if self.votes()
                 && self.membership.moving.done < since
                 && self.shards_left() == 0
@@ -535,9 +542,9 @@ impl Replica {
                 if self.has_missed() {
                     turn.note(Note::CaughtUp);
                 }
-                self.membership.moving.keep_done(turn, since);
+                self.membership.moving.store_completed_stage(turn, since);
                 self.name_store(turn);
-                self.tell_votes(turn);
+                self.send_heartbeats_now(turn);
             }
             self.watch_silence(turn.now.monotonic);
             self.look_after_chain(turn);
@@ -545,7 +552,7 @@ impl Replica {
         self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
     }
 
-    /// Whether this node is to hold a shard whose earlier records are not all deleted yet.
+    /// Whether this node should hold a shard whose earlier records it is still deleting.
     pub(crate) fn awaits_deletion(&self) -> bool {
         let mut leaving = self.membership.moving.leaving.keys();
         leaving.any(|shard| self.placement_of(*shard).holders().contains(self.me.node))
@@ -595,8 +602,8 @@ impl Replica {
         if returns {
             self.place_shards(turn);
             self.begin_stage(turn);
-            // What peers stated of a shard during its deletion was not read. A learner hears it again in the next stage, but an old
-            // copy of a disk may get the shard back after the last one.
+            // Peers' statements about a shard were ignored during its deletion. A learner receives them again in the next stage, but an old
+            // disk image may get the shard back after the last stage.
             if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
                 self.forget_closed_timestamps(turn);
             }

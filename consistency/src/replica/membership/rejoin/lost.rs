@@ -46,12 +46,12 @@ use crate::replica::step::Turn;
 use crate::replica::stored::delete_behind;
 use crate::version::{Ballot, Origin, ShardEpoch};
 
-/// How far it has come. Nothing of it is kept over a restart.
+/// The progress of recovery. None of it survives a restart.
 #[derive(Debug, Default)]
 pub(crate) struct LossRecovery {
-    /// The shards that are not shown yet.
+    /// The shards that do not serve reads yet.
     hidden: BTreeSet<ShardId>,
-    /// The last heartbeat before the loss was known here. Later ones tell of it.
+    /// The number of the last heartbeat sent before this node knew of the loss. Later heartbeats report the loss.
     last_ping_before: u64,
     part: RecoveryPhase,
     pub(in crate::replica::membership) fetches: Fetches,
@@ -59,42 +59,43 @@ pub(crate) struct LossRecovery {
 
 #[derive(Debug, Default)]
 enum RecoveryPhase {
-    /// Nobody is asked yet, by the roles that replicas have now.
+    /// No requests have been planned for the current replica roles.
     #[default]
     Unplanned,
     Rows,
-    /// Whatever the lost store held was written before this moment, which has to pass: epochs are numbered by clocks, so that it can be
-    /// told which ones began after the loss.
+    /// Waits until this time, which is later than every write of the lost store. Epochs are clock values, so the node can then recognize
+    /// the epochs that began after the loss.
     Clock(Hlc),
-    /// What the store remembers of votes is dropped, up to these keys: it may be of rows that the others have forgotten since.
+    /// Deletes the votes in the local store, which may be for rows that other replicas have garbage-collected. The map has the key that the
+    /// deletion has reached in each shard.
     Slots(Hlc, BTreeMap<ShardId, Bytes>),
     Votes(VoteRecovery),
 }
 
 #[derive(Debug)]
 struct VoteRecovery {
-    /// That of [`RecoveryPhase::Clock`].
+    /// The time from [`RecoveryPhase::Clock`].
     lost_before: Hlc,
     shards: BTreeMap<ShardId, ShardReport>,
-    /// What was accepted of a log under a lower ballot is forgotten.
+    /// This node may have forgotten the log entries that it accepted under lower ballots.
     blank_below: Ballot,
-    /// Once all have told.
+    /// The time range of lost writes. Set once all peers have responded.
     gap: Option<Gap>,
 }
 
-/// What voters have told of one shard.
+/// The voters' combined responses for one shard.
 #[derive(Debug, Default)]
 struct ShardReport {
-    /// The epoch in which this node is to vote.
+    /// The epoch in which this node will vote.
     epoch: ShardEpoch,
-    /// Everything that this node wrote to the shard up to this is held by somebody.
+    /// The time up to which every write of this node to the shard survives on some replica.
     closed: Hlc,
-    /// The own logs that others know of.
+    /// This node's logs that other replicas know of.
     logs: BTreeSet<Origin>,
 }
 
 impl Membership {
-    /// This node has lost data, unless it knew: it votes no more, and shows none of these shards, which are all.
+    /// Starts recovery unless it is already running. The node stops voting and hides `shards`, which must be all its shards.
     pub(crate) fn lose<'a>(
         &mut self,
         turn: &mut Turn<'_>,
@@ -109,31 +110,31 @@ impl Membership {
         });
     }
 
-    /// Replicas have other roles, or there are more shards: everybody is asked anew. What is shown stays so.
-    pub(in crate::replica::membership) fn ask_anew_after_loss(&mut self) {
+    /// Restarts the requests of a recovery, because roles have changed or shards were added. Visible shards stay visible.
+    pub(in crate::replica::membership) fn restart_recovery_requests(&mut self) {
         if let Some(loss) = &mut self.loss {
             (loss.part, loss.fetches) = Default::default();
         }
     }
 
-    fn votes_taken(&self) -> Option<&VoteRecovery> {
+    fn vote_recovery(&self) -> Option<&VoteRecovery> {
         match &self.loss.as_ref()?.part {
             RecoveryPhase::Votes(votes) => Some(votes),
             _ => None,
         }
     }
 
-    /// The ballot below which this node has forgotten seals, while it takes over votes.
+    /// The ballot below which this node has forgotten seals. `None` unless it is recovering votes.
     pub(in crate::replica::membership) fn blank_below(&self) -> Option<Ballot> {
-        self.votes_taken().map(|it| it.blank_below)
+        self.vote_recovery().map(|it| it.blank_below)
     }
 
-    /// Whether nothing is missing but a version that tells of the loss.
+    /// Whether recovery only waits for a configuration version that records the loss.
     fn awaits_gap(&self) -> bool {
-        self.votes_taken().is_some_and(|it| it.gap.is_some())
+        self.vote_recovery().is_some_and(|it| it.gap.is_some())
     }
 
-    fn taking_over(&mut self) -> Option<&mut VoteRecovery> {
+    fn vote_recovery_mut(&mut self) -> Option<&mut VoteRecovery> {
         match &mut self.loss.as_mut()?.part {
             RecoveryPhase::Votes(votes) => Some(votes),
             _ => None,
@@ -141,45 +142,45 @@ impl Membership {
     }
 }
 
-/// Rows.
+/// Recovering rows.
 impl Replica {
-    /// Whether a shard was lost here, and is not shown yet.
+    /// Whether a shard is hidden from reads because its rows have not been recovered yet.
     pub(crate) fn is_hidden(&self, shard: ShardId) -> bool {
         let loss = self.membership.loss.as_ref();
         loss.is_some_and(|it| it.hidden.contains(&shard))
     }
 
-    /// How many are.
+    /// The number of hidden shards.
     pub(crate) fn shards_hidden(&self) -> usize {
         let loss = self.membership.loss.as_ref();
         loss.map_or(0, |it| it.hidden.len())
     }
 
-    /// These shards are new here. If data was lost, the lost store may have held them.
-    pub(in crate::replica::membership) fn hide_also(&mut self, added: &[ShardId]) {
+    /// Hides newly added shards during a recovery, because the lost store may have held them.
+    pub(in crate::replica::membership) fn hide_added_shards(&mut self, added: &[ShardId]) {
         let hides = !self.rules.broken(Mutant::NewShardsNotRefilled);
         if let Some(loss) = self.membership.loss.as_mut().filter(|_| !added.is_empty()) {
             loss.hidden.extend(added.iter().filter(|_| hides));
-            self.membership.ask_anew_after_loss();
+            self.membership.restart_recovery_requests();
         }
     }
 
-    /// Whether nothing is missing at a peer. One that did not vote yet when it answered had lost nothing if it votes now.
+    /// Whether a peer has all rows. If it votes now, it has lost nothing, even if it was not yet voting when it responded.
     pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
         self.peers.get(&node).is_some_and(|it| it.votes)
             && (!has_missed || self.rules.broken(Mutant::RefilledByWhoMissed))
     }
 
-    /// The other replicas whose rows of a shard count.
+    /// The other replicas from which a shard's rows can be recovered.
     fn other_readers(&self, shard: ShardId) -> Vec<NodeId> {
         let held = self.shards.get(&shard).into_iter();
         let readers = held.flat_map(|it| it.placement.readers().nodes());
         readers.filter(|it| self.peers.contains_key(it)).collect()
     }
 
-    /// Shows a shard if enough of its replicas were heard, or it is held no more.
-    pub(in crate::replica::membership) fn show_if_fetched(
+    /// Stops hiding a shard once enough of its replicas have sent their rows, or once this node has released it.
+    pub(in crate::replica::membership) fn unhide_if_fetched(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
@@ -210,14 +211,14 @@ impl Replica {
     }
 }
 
-/// Votes.
+/// Recovering votes.
 impl Replica {
-    /// Whether this node is at the last part of coming back: its clock is past all that the lost store has seen.
-    pub(in crate::replica::membership) fn is_taking_votes(&self) -> bool {
-        self.membership.votes_taken().is_some()
+    /// Whether this node is in the last phase of recovery, in which its clock is past every timestamp that the lost store saw.
+    pub(in crate::replica::membership) fn is_recovering_votes(&self) -> bool {
+        self.membership.vote_recovery().is_some()
     }
 
-    /// Goes on coming back, if this node has lost data; votes again when nothing is missing any more.
+    /// Advances the recovery of a node that has lost data, and readmits the node when recovery is complete.
     pub(crate) fn come_back(&mut self, turn: &mut Turn<'_>) {
         self.forget_released_unrecoverable(turn);
         let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
@@ -225,7 +226,7 @@ impl Replica {
         };
         let may_vote = matches!(obstacle, Obstacle::Fetching | Obstacle::Silent(_));
         if may_vote {
-            // Damage alone costs the vote, and hides nothing until this node can get that back.
+            // Damage alone only stops the node from voting. Its shards are not hidden until recovery can proceed.
             self.lose_data(turn);
         }
         self.fetch_rows(turn);
@@ -248,17 +249,17 @@ impl Replica {
             for shard in &hidden {
                 fetches.want(*shard, self.other_readers(*shard));
             }
-            self.begin_part(RecoveryPhase::Rows, fetches);
+            self.begin_recovery_phase(RecoveryPhase::Rows, fetches);
         }
         for shard in &hidden {
-            self.show_if_fetched(turn, *shard);
+            self.unhide_if_fetched(turn, *shard);
         }
         if !hidden.is_empty() {
             self.transfer_some(turn);
         }
     }
 
-    fn begin_part(&mut self, part: RecoveryPhase, fetches: Fetches) {
+    fn begin_recovery_phase(&mut self, part: RecoveryPhase, fetches: Fetches) {
         if let Some(loss) = &mut self.membership.loss {
             (loss.part, loss.fetches) = (part, fetches);
         }
@@ -282,19 +283,19 @@ impl Replica {
         if let Some(lost_before) = self.drop_own_slots(turn) {
             self.plan_votes(turn, lost_before);
         }
-        if self.is_taking_votes() {
+        if self.is_recovering_votes() {
             self.transfer_some(turn);
             if self.has_all_votes()
                 && self.deciders_unheard().is_empty()
                 && !self.has_blanks()
-                && self.tell_gap(turn)
+                && self.propose_gap(turn)
             {
                 self.vote_again(turn);
             }
         }
     }
 
-    /// Goes on with [`RecoveryPhase::Slots`], and returns its moment when all are gone.
+    /// Continues [`RecoveryPhase::Slots`]. Returns the phase's timestamp once all slots are deleted.
     fn drop_own_slots(&mut self, turn: &mut Turn<'_>) -> Option<Hlc> {
         let RecoveryPhase::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part
         else {
@@ -351,10 +352,10 @@ impl Replica {
             blank_below: self.forget_seals(turn),
             gap: None,
         };
-        self.begin_part(RecoveryPhase::Votes(votes), fetches);
+        self.begin_recovery_phase(RecoveryPhase::Votes(votes), fetches);
     }
 
-    /// What a question about a shard is for, if data was lost.
+    /// The data to request for a shard during recovery. `None` if this node is not recovering.
     pub(in crate::replica::membership) fn need_after_loss(
         &mut self,
         turn: &Turn<'_>,
@@ -376,14 +377,14 @@ impl Replica {
         }))
     }
 
-    /// Whether a page is of the epoch in which this node is to vote, if it asks for one. A peer in a newer one may have got there with
-    /// votes that this node forgot, or for another node that has lost data: then everybody is asked again.
+    /// Whether a page has the epoch in which this node will vote. Always true unless the node is recovering votes. A peer may have reached
+    /// a newer epoch with votes that this node forgot, or for another recovering node. The node then queries all holders again.
     pub(in crate::replica::membership) fn is_of_epoch_wanted(
         &mut self,
         turn: &Turn<'_>,
         page: &Page,
     ) -> bool {
-        let Some(votes) = self.membership.taking_over() else {
+        let Some(votes) = self.membership.vote_recovery_mut() else {
             return true;
         };
         let wanted = votes.shards.get(&page.shard).map(|it| it.epoch);

@@ -64,14 +64,14 @@ use crate::replica::{LocalNode, Opened, Replica, Timer};
 /// Whether this node may vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It asks its peers what they saw of its earlier starts.
+    /// The node is querying its peers for the store sequences that they saw in its earlier starts.
     Asking {
-        /// Who answered that it saw nothing more.
+        /// The peers that have confirmed the store.
         answered: BTreeSet<NodeId>,
     },
-    /// It remembers every vote it gave.
+    /// The node remembers all its votes.
     Voting,
-    /// It lost data: eventual and session reads only, until it is readmitted.
+    /// The node has lost data. It serves only eventual and session reads until it is readmitted.
     Lost,
 }
 
@@ -86,7 +86,7 @@ impl Standing {
         }
     }
 
-    /// The word used in status, metrics and docs.
+    /// The name of the state in status output, metrics and documentation.
     pub fn name(&self) -> &'static str {
         match self {
             Standing::Asking { .. } => "asking",
@@ -96,17 +96,17 @@ impl Standing {
     }
 }
 
-/// Up to where the store is known to have lost nothing; what lies behind was written before peers answered.
+/// The part of the store that is known to be complete. Anything later was written before peers confirmed the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct VerifiedPrefix {
-    /// Store sequences up to this.
+    /// The highest verified store sequence.
     pub(crate) sequence: u64,
-    /// Own entries with a clock up to this.
+    /// The timestamp of this node's newest verified entry.
     pub(crate) newest: Hlc,
 }
 
 impl VerifiedPrefix {
-    /// Peers answered, and the store goes on from there.
+    /// The value for a store that peers have confirmed, including its future writes.
     pub(crate) const ALL: VerifiedPrefix = VerifiedPrefix {
         sequence: u64::MAX,
         newest: Hlc(u64::MAX),
@@ -126,24 +126,24 @@ impl Encode for VerifiedPrefix {
     }
 }
 
-/// Requests that wait for what peers say, and until when those do at the latest that may log something.
+/// The requests that wait for the startup check, and the deadline after which those that may append to a log stop waiting.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeferredRequests {
     pub(crate) jobs: BTreeSet<JobId>,
     pub(crate) until: Duration,
 }
 
-/// What a store says at open.
+/// The state that is loaded when a store is opened.
 pub(crate) struct StoredState {
     pub(crate) clock: Hlc,
-    /// The time that a majority had shown when that was reserved.
+    /// The agreed time when `clock` was reserved.
     pub(crate) agreed: Hlc,
-    /// The clock of the newest own entry, in whatever shard.
+    /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
     pub(crate) sequence: u64,
     pub(crate) sure: VerifiedPrefix,
     pub(crate) lost: bool,
-    /// Of which incarnation the store was when it was readmitted.
+    /// The store's incarnation at the time of its readmission.
     pub(crate) readmitted: Option<u64>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
@@ -151,14 +151,14 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
-    /// Whether data was lost since this node was readmitted: whoever opened the store remembers that some was, not what
-    /// became of it.
+    /// Whether data was lost since this node's last readmission. The caller that opened the store knows only that a loss occurred, not
+    /// whether the node has recovered from it.
     pub(crate) fn lost_since(&self, opened: Opened) -> bool {
         let readmitted = self.readmitted == Some(opened.incarnation.into());
         self.lost || (opened.lost && !readmitted)
     }
 
-    /// The clock goes on where it had reserved time, whatever the machine's says.
+    /// Resumes the clock from its reserved time, regardless of the machine's clock.
     pub(crate) fn resumed_clock(&self, rules: Rules) -> Clock {
         Clock::resume(match rules.broken(Mutant::ClockNotReserved) {
             true => Hlc::ZERO,
@@ -233,16 +233,15 @@ impl StoredState {
     }
 }
 
-/// How far beyond the clock a start number may lie, nanoseconds: 16 ms, less than any start takes.
+/// The maximum random offset of a start number, in nanoseconds. It is 16 ms, which is less than any startup takes.
 const START_STEP_MAX: u64 = 1 << 24;
 
-/// The number of a start after `previous` (0 if none is known), at the time `wall` since 1970 as the machine
-/// believes it, with a fresh `random` number of the full range.
+/// Returns the start number that follows `previous`, which is 0 if unknown. `wall` is the machine's time since 1970, and `random` is a
+/// fresh random number from the full range.
 ///
-/// It is higher than `previous`, and no other start of the node has it: not one that began on the same copy
-/// of the data directory, because the clock went on; should the clock stand still or be set back, the random
-/// part differs. Were it the same, peers would take what they saw of the one for the other's, and its loss
-/// would not be noticed.
+/// The result is higher than `previous`, and differs from the number of every other start of the node. Two starts from the same copy of a
+/// data directory differ because the clock has advanced, or in the random part if the clock stopped or was set back. With equal numbers,
+/// peers would confuse the two starts and fail to detect data loss.
 pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
     let clock = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
     let step = 1 + random % START_STEP_MAX;
@@ -250,7 +249,7 @@ pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
 }
 
 impl Membership {
-    /// This node lost data, or can not be sure that it did not: it votes no more.
+    /// Stops voting, because this node has lost data or cannot rule that out.
     pub(crate) fn lose_vote(&mut self, turn: &mut Turn<'_>) {
         if self.standing != Standing::Lost {
             self.standing = Standing::Lost;
@@ -259,7 +258,7 @@ impl Membership {
         }
     }
 
-    /// Writes down that nothing counts which this store has promised or done.
+    /// Durably records the loss, which invalidates this store's promises and completed stages.
     fn store_loss(&mut self, turn: &mut Turn<'_>) {
         debug_assert!(
             self.standing == Standing::Lost,
@@ -268,12 +267,12 @@ impl Membership {
         turn.note(Note::DataLost);
         turn.store(Family::Meta, layout::LOST.into(), &1u64);
         self.deciding.forget_votes(turn);
-        self.moving.keep_done(turn, 0);
+        self.moving.store_completed_stage(turn, 0);
     }
 }
 
 impl Replica {
-    /// The first event of a start.
+    /// Handles the first event after startup.
     pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
         self.eventual.recent_mut().begin_start(turn.now);
         if self.is_lost() {
@@ -296,17 +295,17 @@ impl Replica {
         self.schedule_maintenance(turn);
         self.schedule_collection(turn.now.monotonic);
         self.set_timer(turn.now.monotonic, Timer::Slots(Bytes::new()));
-        self.begin_looking(turn);
+        self.start_seal_checks(turn);
         self.begin_stage(turn);
     }
 
-    /// The store sequence up to which peers have to remember this store. The first write makes a store one
-    /// that is not empty, which they have to remember in any case.
+    /// The store sequence that peers must remember for this store. It is at least 1, because peers must always remember that a store is not
+    /// empty.
     fn sure_sequence(&self) -> u64 {
         self.membership.opened_sequence.max(1)
     }
 
-    /// The store sequence that a message carries: what was written before peers answered is none of theirs.
+    /// The store sequence to put in a message. It excludes writes made while peers have not confirmed the store.
     pub(crate) fn told_sequence(&self, turn: &Turn<'_>) -> u64 {
         let now = self.store_sequence + u64::from(turn.has_written());
         match self.membership.standing {
@@ -315,8 +314,8 @@ impl Replica {
         }
     }
 
-    /// A peer begins a new store: whatever store it had before is an old one from now on, however much it holds. Nothing of
-    /// earlier starts is taken any more. Durably, both.
+    /// Handles a peer that starts a new store. Durably marks all its previous stores as old, however much they contain, and fences its
+    /// earlier starts.
     pub(crate) fn outdate_earlier_stores(
         &mut self,
         turn: &mut Turn<'_>,
@@ -333,7 +332,7 @@ impl Replica {
         }
     }
 
-    /// Nothing that a peer said in an earlier start is taken any more, durably.
+    /// Durably records that messages from a peer's earlier starts must be ignored.
     pub(crate) fn fence_earlier_starts(&mut self, turn: &mut Turn<'_>, of: NodeId) {
         if let Some(peer) = self.peers.get_mut(&of).filter(|it| it.fence < it.start) {
             peer.fence = peer.start;
@@ -341,7 +340,7 @@ impl Replica {
         }
     }
 
-    /// A peer started: tells what was seen of it, and fences its earlier starts, durably.
+    /// Handles a peer's startup check: durably fences its earlier starts, and replies with the highest store sequence seen from them.
     pub(crate) fn on_start_ask(&mut self, turn: &mut Turn<'_>, from: NodeId) {
         self.fence_earlier_starts(turn, from);
         let Some(peer) = self.peers.get(&from) else {
@@ -358,11 +357,12 @@ impl Replica {
                 lost,
             },
         );
-        // It may have put a version off for this answer.
+        // The peer may have ignored a version while it waited for this response.
         self.tell_configuration(turn, from);
     }
 
-    /// Whether a peer is asked what it saw of earlier starts. A quorum lets this node vote, but one that was away may know better.
+    /// Whether this node still needs a peer's response to its startup check. A quorum lets the node vote, but a peer that was unreachable
+    /// may still reveal a loss.
     pub(crate) fn awaits_start_answer(&self, node: NodeId) -> bool {
         match self.membership.standing {
             Standing::Asking { .. } => true,
@@ -375,7 +375,7 @@ impl Replica {
         }
     }
 
-    /// Asks a peer what it saw of earlier starts.
+    /// Sends the startup check to a peer.
     pub(crate) fn ask_about_start(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.asked_at = turn.now.monotonic;
@@ -383,7 +383,8 @@ impl Replica {
         }
     }
 
-    /// The question is repeated when a heartbeat is due. None ever is for a peer that is sent heartbeats in answer all the time.
+    /// Repeats overdue startup checks. They are normally repeated with the next scheduled heartbeat, but that never becomes due for a peer
+    /// that constantly gets heartbeats as replies.
     pub(crate) fn ask_overdue(&mut self, turn: &mut Turn<'_>) {
         let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
@@ -395,7 +396,7 @@ impl Replica {
         }
     }
 
-    /// A peer tells what it saw of this node.
+    /// Handles a peer's response to the startup check.
     pub(crate) fn on_start_answer(
         &mut self,
         turn: &mut Turn<'_>,
@@ -411,8 +412,8 @@ impl Replica {
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {
-                // Peers drop what a start says that is older than one they know. Not durable: the next
-                // start learns the same again.
+                // Peers drop messages from a start that is older than one they know. This is not stored, because the next start learns it
+                // again.
                 self.me.start = seen_start.saturating_add(1 + self.random.next() % START_STEP_MAX);
             }
             return;
@@ -420,8 +421,8 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.has_answered |= seen_start == self.me.start;
         }
-        // An answer to an earlier start does not know what that start voted since. An answer to this one
-        // names it: the question brought its number along.
+        // A response to an earlier start does not cover the votes that that start cast afterwards. A response to this start contains its
+        // number, which the request carried.
         if let Standing::Asking { answered } = &mut self.membership.standing
             && seen_start == self.me.start
         {
@@ -435,8 +436,8 @@ impl Replica {
         }
     }
 
-    /// Until when a request waits, if it does: one that may log something for what peers saw of earlier starts, a write also for
-    /// its time.
+    /// The time until which a request must wait, if any. A request that may append to a log waits for the startup check. A write also waits
+    /// while it is too early to assign its timestamp.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && self.logs.fresh_origin().is_none()
@@ -457,7 +458,8 @@ impl Replica {
         }
     }
 
-    /// Votes from now on, if a quorum of every shard answered, or all that is left of one.
+    /// Starts voting once, for every shard, a quorum has confirmed the store, or all voters have responded and a wider quorum has confirmed
+    /// it.
     pub(crate) fn vote_if_vouched_for(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.membership.standing else {
             return;
@@ -469,7 +471,7 @@ impl Replica {
             let mut wider = self
                 .all_voters()
                 .filter(|it| it.regions().len() > voters.regions().len());
-            // An empty store has nothing to be vouched for: then all that the shard held is gone, unless the shard is only on its way here.
+            // A wider quorum cannot confirm an empty store: the shard's data would be gone, unless the shard is only moving to this node.
             (self.membership.opened_sequence > 1 || !voters.contains(me))
                 && voters.nodes().all(has_told)
                 && wider.any(|it| it.reached(sure))
@@ -481,7 +483,7 @@ impl Replica {
         {
             return;
         }
-        // Who is a quorum alone has told nobody of its writes but read-only replicas. It waits for them as long as writes do.
+        // If this node is a quorum on its own, only read-only replicas know of its writes. It waits for them as long as writes wait.
         let is_unheard = |it: &Placement| {
             it.servers().reached(|n| n == me) && !it.readers().nodes().all(has_told)
         };
@@ -496,10 +498,10 @@ impl Replica {
             "the startup check cannot end a recovery"
         );
         if !self.membership.opened_sure || lacks_answers {
-            // Had this store, or the start before, lost the end of its log, peers could not tell.
+            // Peers could not detect it if this store, or the previous start, had lost the end of its log.
             self.open_origin(turn);
         }
-        // It may have taken entries out of a log, or vouch for a writer, and peers believe that only of who votes.
+        // The node may have removed log entries or may vouch for a writer, and peers accept such statements only from a voting node.
         self.state_all_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
@@ -510,11 +512,11 @@ impl Replica {
         );
         turn.note(Note::VotesAgain);
         self.commit_what_waited(turn);
-        self.tell_votes(turn);
+        self.send_heartbeats_now(turn);
     }
 
-    /// Lets the peers know at once that this node votes, so that nobody is refused a quorum for a second.
-    pub(crate) fn tell_votes(&mut self, turn: &mut Turn<'_>) {
+    /// Sends heartbeats to all connected peers immediately, so that requests do not fail for lack of a quorum until the next scheduled one.
+    pub(crate) fn send_heartbeats_now(&mut self, turn: &mut Turn<'_>) {
         let up: Vec<NodeId> = self
             .peers
             .iter()
@@ -527,7 +529,7 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// Writes down that what was lost does not matter any more.
+    /// Durably records that this node has recovered from its loss.
     pub(crate) fn store_readmitted(&self, turn: &mut Turn<'_>) {
         let incarnation = u64::from(self.me.incarnation);
         turn.delete(Family::Meta, layout::LOST.into());
@@ -565,15 +567,15 @@ mod tests {
         let (copy, clock) = (50 * SECOND, Duration::from_secs(100));
         let first = next_start(copy, clock, 7);
         assert!(next_start(copy, clock + Duration::from_secs(1), 7) > first);
-        // The clock stands still, or was set back.
+        // The clock has stopped, or was set back.
         assert_ne!(next_start(copy, clock, 8), first);
         let behind = Duration::from_secs(1);
         assert_ne!(next_start(copy, behind, 7), next_start(copy, behind, 8));
     }
 
     #[test]
-    fn what_an_earlier_start_sent_is_not_echoed_to_this_one() {
-        // Later starts may number lower: only some bits of a start's number are in those of its heartbeats.
+    fn an_echo_of_a_heartbeat_from_an_earlier_start_is_ignored() {
+        // A later start can have lower heartbeat numbers, because they contain only some bits of the start number.
         let (earlier, now) = (first_number(9), first_number(5));
         let mut peer = Peer::new(crate::key::RegionId(1), Vec::new());
         peer.sent_ping(now + 1, None, Duration::ZERO);

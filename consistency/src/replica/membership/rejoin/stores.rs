@@ -45,37 +45,36 @@ use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
-/// What a new store says of late writes in the one before it: they are to be merged in.
+/// The stored marker for late writes in the previous store that still have to be merged.
 const AWAITED: u64 = 1;
-/// They were.
+/// The stored marker for late writes that have been merged.
 const MERGED: u64 = 2;
 
-/// What clients wrote late in the store before this one.
+/// The status of the late writes in this node's previous store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum LateWrites {
-    /// There was none.
+    /// This store did not replace an outdated store.
     #[default]
     Nothing,
-    /// It may still have to be merged in.
+    /// Late writes may still have to be merged.
     Awaited,
     Merged,
 }
 
-/// What is known of evicted regions.
+/// This node's knowledge of evicted regions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EvictionState {
-    /// What the configuration says, and what is still to be proposed for it. It outlives the store.
+    /// The evictions in the configuration, and those that remain to be proposed. They are carried over to a new store.
     pub(in crate::replica::membership) known: Evictions,
-    /// Whether this store began after an eviction, in the place of a whole one: it has forgotten nothing that its region counts on.
+    /// Whether this store replaced an intact store after an eviction. If so, it has forgotten nothing that its region relies on.
     pub(crate) remembers: bool,
     late: LateWrites,
 }
 
-/// The records of family `meta` with which a node's new store begins after an eviction. Those of the old one are the rosters
-/// of its region, and which evictions there were.
+/// The `meta` records with which a node's new store starts after an eviction. They include the old store's rosters and evictions.
 ///
 /// # Errors
-/// [`Damaged`] when the old store is.
+/// [`Damaged`] if the old store is damaged.
 pub fn outliving(
     old: &dyn Reader,
     node: NodeId,
@@ -108,7 +107,7 @@ pub fn outliving(
 }
 
 impl Replica {
-    /// Takes up what earlier starts knew.
+    /// Loads the stored evictions at startup.
     pub(crate) fn restore_evictions(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         let evictions = &mut self.membership.evicted;
         evictions.remembers = reader.get(Family::Meta, layout::REMEMBERS)?.is_some();
@@ -128,12 +127,13 @@ impl Replica {
         })
     }
 
-    /// The eviction after which a node's store began.
+    /// The time of the eviction after which a node's store was created.
     fn renewed(&self, node: NodeId) -> Hlc {
         self.membership.evicted.known.renewed(node)
     }
 
-    /// What a heartbeat says of evictions: after which one this store began, which nodes are settled, and what format 1 has to tell.
+    /// The eviction fields of a heartbeat: the eviction after which this store was created, the settled nodes, and the undecided evictions
+    /// of format 1.
     pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
@@ -146,8 +146,8 @@ impl Replica {
         (evicted, renewed)
     }
 
-    /// Whether this store began after an eviction, and the configuration does not say so yet. Until then it takes over no votes: a node
-    /// that has nothing but the configuration to go by would not ask it for them.
+    /// Whether this store was created after an eviction, and the configuration does not record that yet. Until it does, the node recovers
+    /// no votes, because a peer that knows only the configuration would not query it for them.
     pub(super) fn awaits_renewal(&self) -> bool {
         let me = self.me.node;
         let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
@@ -155,7 +155,7 @@ impl Replica {
             && !self.rules.broken(Mutant::RenewalUndecided)
     }
 
-    /// Somebody else says that a peer's store began after an eviction.
+    /// Records a third node's report that a peer's store was created after an eviction.
     pub(in crate::replica::membership) fn raise_renewed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -167,12 +167,12 @@ impl Replica {
         }
     }
 
-    /// Whether this store took the place of an outdated one, and has got back all that anybody holds of its logs.
+    /// Whether this store replaced an outdated store, and has recovered all surviving entries of its logs.
     pub(crate) fn began_after_eviction(&self) -> bool {
         self.votes() && self.renewed(self.me.node) > Hlc::ZERO
     }
 
-    /// What is known of the eviction of a node's region.
+    /// The latest known eviction of a node's region.
     fn eviction_of(&self, node: NodeId) -> Option<Eviction> {
         let regions = &self.membership.evicted.known.regions;
         if regions.is_empty() {
@@ -181,12 +181,12 @@ impl Replica {
         regions.get(&self.topology.region_of(node)?).copied()
     }
 
-    /// Whether nothing is taken of a node's store, and nobody waits for it.
+    /// Whether a node is evicted or force-removed. Other nodes then accept nothing from its store, and do not wait for it.
     pub(crate) fn is_outdated(&self, node: NodeId) -> bool {
         self.is_evicted(node) || self.moves().gives_up(node)
     }
 
-    /// Whether a node's store is outdated since its region was evicted.
+    /// Whether a node's store is outdated because its region was evicted.
     pub(crate) fn is_evicted(&self, node: NodeId) -> bool {
         let eviction = self.eviction_of(node);
         eviction.is_some_and(|it| self.renewed(node) < it.at)
@@ -199,7 +199,7 @@ impl Replica {
         nodes.filter(|node| self.is_outdated(*node)).collect()
     }
 
-    /// Whether a node that lost data has all the same forgotten nothing that its region counts on, or will not have.
+    /// Whether a node, despite losing or having to replace its store, has forgotten nothing that its region relies on.
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
@@ -208,7 +208,7 @@ impl Replica {
         }
     }
 
-    /// Whether a message is not taken because it rests on an outdated store. A version is chosen whoever tells of it.
+    /// Whether to reject a message because it comes from an outdated store. A chosen version is valid from any sender.
     pub(crate) fn is_refused(&self, from: NodeId, message: &Message) -> bool {
         let harmless = matches!(
             message,
@@ -217,8 +217,8 @@ impl Replica {
         !harmless && self.is_outdated(from) && !self.rules.broken(Mutant::OutdatedHeard)
     }
 
-    /// A peer tells after which eviction its store began; whether that may be listened to. Its word counts above what was decided: it
-    /// may have got an older store back.
+    /// Handles the eviction fields of a peer's heartbeat, and returns whether the rest of the heartbeat may be processed. The peer's report
+    /// about its own store overrides the configuration, because an older store may have been restored.
     pub(crate) fn hear_evictions(
         &mut self,
         turn: &mut Turn<'_>,
@@ -241,15 +241,15 @@ impl Replica {
 
     pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
         if self.renewed(node) < at {
-            // Its outdated store may have vouched with entries that nobody has any more.
+            // Its outdated store may have vouched for a writer based on entries that are now gone.
             self.forget_stated(node);
         }
         self.membership.evicted.known.renewed.insert(node, at);
         turn.store(Family::Meta, layout::renewed(node), &at);
     }
 
-    /// If this node's own store is outdated, whoever runs it is asked for another one. Not before a quorum of others
-    /// votes: if one of them lost its disk, this store may be the only one that remembers.
+    /// Asks the host process for a new store if this node's store is outdated. This waits until a quorum of other nodes is voting: if one
+    /// of them has lost its disk, this store may have the only remaining copy of a vote.
     pub(crate) fn begin_anew(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let eviction = self
@@ -264,11 +264,11 @@ impl Replica {
         };
         let mut shards = self.shards.values();
         if self.is_lost() && shards.all(|held| held.logs.is_empty()) {
-            // Nothing in it is old.
+            // The store has no old data, so it need not be replaced.
             return self.set_renewed(turn, me, eviction.at);
         }
         let now = turn.now.monotonic;
-        // Said lately: a link that stands again tells nothing of the votes.
+        // Require a recent heartbeat. A reconnected link does not show that the peer votes.
         let said = |peer: &Peer| {
             let silent = Duration::from_millis(PEER_SILENT_MS);
             peer.last_ping.is_some_and(|(_, at)| now <= at + silent)

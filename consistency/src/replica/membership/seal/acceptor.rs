@@ -12,7 +12,7 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_run;
 
 impl Replica {
-    /// What is held here of a writer's logs. The writer itself knows what is committed, and names no more.
+    /// This replica's tail for a writer's logs. The writer itself knows which entries are committed, and reports only those.
     pub(super) fn tail_of(&self, shard: ShardId, writer: NodeId) -> Tail {
         let seal = self.seal_of(shard, writer);
         let logs = self
@@ -38,7 +38,7 @@ impl Replica {
             return;
         }
         if from == writer {
-            // One that has lost data counts as dead, and is given the time to finish.
+            // A writer that has lost data counts as dead. Give it time to finish its own seal.
             self.membership.pause_seals(writer, turn.now.monotonic);
         }
         let (mut promised, mut refused) = (Vec::new(), Vec::new());
@@ -61,7 +61,7 @@ impl Replica {
         self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
-    /// The proposer lacks entries of what was promised to it.
+    /// Repeats a promise, with the entries that the proposer lacks.
     pub(super) fn promise_with_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -86,7 +86,8 @@ impl Replica {
         );
     }
 
-    /// Those tails that can be given entries behind what somebody holds of each, as many as one message has room for.
+    /// Adds to each tail the entries beyond the peer's positions, up to the size limit of one message. Omits tails that have nothing to
+    /// add.
     pub(super) fn with_entries(
         &mut self,
         turn: &mut Turn<'_>,
@@ -98,13 +99,13 @@ impl Replica {
                 let first = theirs.end(origin).saturating_add(1);
                 if first <= end && room > 0 {
                     match read_run(turn, tail.shard, origin, first..=end, &mut room) {
-                        // What was dropped is committed, and comes with the shard's rows.
+                        // Truncated entries are committed, and arrive with a copy of the shard's rows.
                         Ok(run) => tail.runs.extend((!run.entries.is_empty()).then_some(run)),
                         Err(damage) => drop(self.meet_damage(turn, damage)),
                     }
                 }
             }
-            // Those without room are asked for again.
+            // The peer requests a tail again if its entries did not fit.
             if !tail.runs.is_empty() || room == 0 {
                 tails.push(tail);
             }
@@ -112,7 +113,8 @@ impl Replica {
         tails
     }
 
-    /// Promises a ballot, and takes the entries that come with its ends. `None` where a higher one is promised, else whether all are here.
+    /// Promises a ballot, and stores the entries that come with the tail. Returns `None` if a higher ballot was promised, and otherwise
+    /// whether this replica has all entries up to the ends.
     pub(super) fn take_tail(
         &mut self,
         turn: &mut Turn<'_>,
@@ -142,7 +144,7 @@ impl Replica {
         )
     }
 
-    /// How far the logs that a tail names are held here.
+    /// The local positions of the logs that a tail lists.
     pub(super) fn held_of(&self, tail: &Tail) -> Tail {
         let held = tail
             .ends
@@ -167,7 +169,7 @@ impl Replica {
             match self.take_tail(turn, attempt, &mut tail) {
                 Some(true) => {
                     let seal = self.seal_of(shard, writer);
-                    // A repeated question must not cut what the writer has appended since.
+                    // A duplicate request must not truncate entries that the writer has appended since.
                     if seal.accepted < ballot {
                         self.cut_logs(turn, writer, &tail);
                         self.keep_seal(
@@ -191,7 +193,8 @@ impl Replica {
         self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
-    /// The logs are committed up to the ends. Who holds all of that vouches for the writer, unless the ballot is the writer's own.
+    /// Applies a chosen seal, which commits the logs up to its ends. A replica that has all those entries vouches for the writer, unless
+    /// the writer itself proposed the seal.
     pub(super) fn on_seal_chosen(&mut self, turn: &mut Turn<'_>, word: &Sealing) {
         let Sealing { writer, ballot, .. } = *word;
         let mut is_news = false;
@@ -210,11 +213,11 @@ impl Replica {
         }
         if is_news {
             turn.note(Note::ReplicaClosed);
-            self.tell_votes(turn);
+            self.send_heartbeats_now(turn);
         }
     }
 
-    /// Applies what is held up to the ends; whether that is all.
+    /// Applies the local entries up to the ends. Returns whether the ends were reached.
     pub(super) fn apply_tail(&mut self, turn: &mut Turn<'_>, tail: &Tail) -> bool {
         let shard = tail.shard;
         for (origin, end) in &tail.ends {

@@ -22,16 +22,16 @@ use crate::version::Ballot;
 #[derive(Debug)]
 pub(super) struct SealAttempt {
     ballot: Ballot,
-    /// Those that are not chosen or refused yet.
+    /// The rounds that have been neither chosen nor rejected.
     rounds: BTreeMap<ShardId, SealRound>,
 }
 
-/// How far it has come in one shard.
+/// The progress of an attempt in one shard.
 #[derive(Debug)]
 struct SealRound {
-    /// Who has promised, and whether it is blank.
+    /// The replicas that have promised, each with whether it is blank.
     promised: BTreeMap<NodeId, bool>,
-    /// What counts of what they hold.
+    /// The tail selected from their promises so far.
     tail: Tail,
     phase: SealPhase,
 }
@@ -39,13 +39,13 @@ struct SealRound {
 #[derive(PartialEq, Eq, Debug)]
 enum SealPhase {
     Promises,
-    /// The ends are known, and the entries up to them are fetched.
+    /// The ends are selected, and the proposer is fetching the entries up to them.
     Entries,
-    /// These have accepted.
+    /// The replicas that have accepted.
     Acceptances(BTreeSet<NodeId>),
 }
 
-/// What is to be said to whom.
+/// The tails to send to each node.
 type TailsByNode = BTreeMap<NodeId, Vec<Tail>>;
 
 impl SealRound {
@@ -64,7 +64,7 @@ impl SealRound {
 }
 
 impl Membership {
-    /// No attempt under way counts any more in a shard.
+    /// Abandons all rounds in progress for a shard.
     pub(crate) fn abandon_seals(&mut self, shard: ShardId) {
         for attempt in self.sealer.attempts.values_mut() {
             attempt.rounds.remove(&shard);
@@ -81,7 +81,7 @@ impl Replica {
             .get_mut(&shard)
     }
 
-    /// The round of a shard is over; when it was the last one, the next attempt may begin after this pause.
+    /// Ends a shard's round. If it was the attempt's last round, the next attempt may start after `pause`.
     fn end_round(
         &mut self,
         turn: &Turn<'_>,
@@ -99,7 +99,7 @@ impl Replica {
         Some(round)
     }
 
-    /// Adds a tail for each replica that commits in its shard, but for the writer.
+    /// Queues a tail for each replica that commits entries of its shard, except the writer.
     fn address(&self, words: &mut TailsByNode, writer: NodeId, tail: &Tail) {
         let all = self
             .committers(tail.shard)
@@ -110,7 +110,7 @@ impl Replica {
         }
     }
 
-    fn say_all(
+    fn send_seal_messages(
         &mut self,
         turn: &mut Turn<'_>,
         attempt: SealAttemptId,
@@ -122,8 +122,8 @@ impl Replica {
         }
     }
 
-    /// A neighbour promises last: if the others hear the writer, nobody refuses anything. The writer itself does so first, and commits
-    /// nothing from then on.
+    /// Starts an attempt. A neighbour that proposes promises last, so that no replica rejects entries if the others can still hear the
+    /// writer. A writer that proposes promises first, and commits nothing from then on.
     pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
@@ -149,7 +149,7 @@ impl Replica {
             .attempts
             .insert(writer, SealAttempt { ballot, rounds });
         let attempt = SealAttemptId { writer, ballot };
-        self.say_all(turn, attempt, SealStep::Prepare, words);
+        self.send_seal_messages(turn, attempt, SealStep::Prepare, words);
         self.say_seal(turn, me, attempt, SealStep::Promised, own);
         let is_enough = |it: &&ShardId| writer != me && self.is_covered(writer, **it, true);
         let alone = shards
@@ -160,7 +160,7 @@ impl Replica {
         self.say_seal(turn, me, attempt, SealStep::Prepare, alone);
     }
 
-    /// Whether those that have promised, with this node if it is `assumed` to, have told all that may be committed.
+    /// Whether the promises so far include every entry that may be committed. With `assumed`, this node counts as having promised.
     fn is_covered(&self, writer: NodeId, shard: ShardId, assumed: bool) -> bool {
         let attempt = self.membership.sealer.attempts.get(&writer);
         let Some(promised) = attempt.and_then(|it| Some(&it.rounds.get(&shard)?.promised)) else {
@@ -172,7 +172,7 @@ impl Replica {
             Some(is_blank) => !is_blank || self.rules.broken(Mutant::BlankCounts),
             None => !self.is_blank(shard, writer),
         };
-        // A writer that has left the set is not asked by its quorums, and still knows what it has committed.
+        // A writer that has left the replica set is in none of its quorums, but still knows which entries it has committed.
         let lacks_own = writer == self.me.node && !promised.contains_key(&writer);
         let committers = self.committers(shard);
         !lacks_own && committers.is_some_and(|it| it.are_covered(answered, remembers))
@@ -206,13 +206,13 @@ impl Replica {
         }
         self.say_seal(turn, me, attempt, SealStep::Prepare, own);
         if !known.is_empty() {
-            // Should one of them forget its promise, this node can tell.
+            // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
             self.store_all_seen(turn);
             self.ask_for_ends(turn, attempt, &known);
         }
     }
 
-    /// Whether this node holds the entries up to the ends that count; `None` where it can not go on with them.
+    /// Whether this node has the entries up to the selected ends. `None` if the round cannot continue.
     fn holds_tail(
         &mut self,
         turn: &mut Turn<'_>,
@@ -227,14 +227,14 @@ impl Replica {
             *end > self.held_to(shard, *origin) && !self.has_ended_with_loss(*origin)
         };
         if tail.term > self.seal_of(shard, me).term || tail.ends.iter().any(is_longer) {
-            // It has written what this store knows nothing of.
+            // This node wrote entries that its store does not have.
             self.lose_data(turn);
             return None;
         }
         Some(true)
     }
 
-    /// The ends are known in these shards: everybody is asked to accept them, once the entries are here.
+    /// Sends accept requests for shards whose ends are selected. Fetches missing entries first.
     fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
         let (mut asks, mut lacks, mut asked) = (TailsByNode::new(), TailsByNode::new(), Vec::new());
         for shard in shards.iter().copied() {
@@ -256,7 +256,7 @@ impl Replica {
                     SealPhase::Entries
                 }
                 None => {
-                    self.give_up_round(turn, attempt.writer, shard);
+                    self.abandon_seal_round(turn, attempt.writer, shard);
                     continue;
                 }
             };
@@ -264,12 +264,12 @@ impl Replica {
                 (round.tail, round.phase) = (tail, phase);
             }
         }
-        self.say_all(turn, attempt, SealStep::Lacks, lacks);
-        self.say_all(turn, attempt, SealStep::Accept, asks);
+        self.send_seal_messages(turn, attempt, SealStep::Lacks, lacks);
+        self.send_seal_messages(turn, attempt, SealStep::Accept, asks);
         self.choose(turn, attempt, &asked);
     }
 
-    /// A replica lacks entries of what it is to accept.
+    /// Repeats an accept request, with the entries that the replica lacks.
     pub(super) fn ask_with_entries(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
         let (attempt, mut asked) = (SealAttemptId::of(word), Vec::new());
         for theirs in &word.tails {
@@ -295,7 +295,7 @@ impl Replica {
         self.choose(turn, attempt, &shards);
     }
 
-    /// Tells everybody of the ends that a majority has accepted. The writer begins its term behind them.
+    /// Announces the ends that a majority has accepted. If this node is the writer, it starts its new term at those ends.
     fn choose(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
         let SealAttemptId { writer, ballot } = attempt;
         let (is_own, early) = (writer == self.me.node, self.rules.broken(Mutant::SaysEarly));
@@ -320,7 +320,7 @@ impl Replica {
         }
         if !chosen.is_empty() {
             self.store_all_seen(turn);
-            self.say_all(turn, attempt, SealStep::Chosen, words);
+            self.send_seal_messages(turn, attempt, SealStep::Chosen, words);
             if is_own {
                 self.begin_own_term(turn, ballot, &chosen);
             }
@@ -353,25 +353,26 @@ impl Replica {
             }
             self.apply_tail(turn, tail);
             rest.extend(self.take_all_rest(turn, tail.shard));
-            // After a loss an earlier attempt may have fetched more of a log that this store does not list.
+            // After a data loss, an earlier attempt may have fetched more of a log that this store does not list.
             self.cut_logs(turn, me, tail);
             self.progressed(turn, tail.shard);
         }
         self.publish_again(turn, rest);
     }
 
-    fn give_up_round(&mut self, turn: &Turn<'_>, writer: NodeId, shard: ShardId) {
+    fn abandon_seal_round(&mut self, turn: &Turn<'_>, writer: NodeId, shard: ShardId) {
         let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
         self.end_round(turn, writer, shard, pause);
     }
 
-    /// A replica has promised other ballots. Where they are higher than its term the writer needs a new one; else it tells that one.
+    /// Handles a rejection from a replica that has promised other ballots. If they are higher than the writer's term, the writer needs a
+    /// new term. Otherwise it sends its current term to the replica.
     pub(super) fn on_seal_refused(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
         let (me, writer) = (self.me.node, word.writer);
         let mut terms = BTreeMap::<Ballot, Vec<Tail>>::new();
         for Tail { shard, ballot, .. } in &word.tails {
             if *ballot > word.ballot && self.round(SealAttemptId::of(word), *shard).is_some() {
-                self.give_up_round(turn, writer, *shard);
+                self.abandon_seal_round(turn, writer, *shard);
             }
             let seal = self.seal_of(*shard, writer);
             if writer == me && *ballot > seal.promised {
@@ -401,7 +402,7 @@ impl Replica {
             );
         }
         if writer == me {
-            self.look_after_writer(turn, me);
+            self.seal_writer_if_due(turn, me);
         }
     }
 }

@@ -14,11 +14,11 @@ use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use crate::version::{Dot, Origin, Seq};
 
-/// Such an entry, its old place, and who waits for it.
+/// An entry of the rest, with its old position and the replies that wait for it.
 pub(crate) type UncommittedEntry = (ShardId, Dot, Entry, Vec<PendingReply>);
 
 impl Replica {
-    /// Takes out of all own logs of a shard what is not committed.
+    /// Removes and returns the uncommitted entries of all this node's logs in a shard.
     pub(crate) fn take_all_rest(
         &mut self,
         turn: &mut Turn<'_>,
@@ -38,7 +38,7 @@ impl Replica {
         rest
     }
 
-    /// Appends such entries: same states, new clock values, so that nobody believes to have had them.
+    /// Appends the rest again with the same states. The entries get new timestamps, so that no replica assumes that it already has them.
     pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<UncommittedEntry>) {
         if self.rules.broken(Mutant::RestDropped) {
             return;
@@ -62,9 +62,9 @@ impl Replica {
         self.eventual.recent_mut().moved(self.me.region, &places);
     }
 
-    /// Gives up what this node logged before it knew of its loss and its region did not commit. What a neighbour holds of it
-    /// counts up to the end of the log.
-    pub(crate) fn give_up_rest(&mut self, turn: &mut Turn<'_>) {
+    /// Abandons the uncommitted entries that this node logged before it knew of its data loss. Copies on a neighbour still count, up to the
+    /// sealed end of the log.
+    pub(crate) fn abandon_rest(&mut self, turn: &mut Turn<'_>) {
         let shards = self.shards.iter();
         let open = shards.filter(|(_, held)| !held.uncommitted.is_empty());
         let shards: Vec<ShardId> = open.map(|(shard, _)| *shard).collect();
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    /// Takes out of one of them what lies behind its end, with who waits for it.
+    /// Removes and returns the uncommitted entries of one log, with the replies that wait for them.
     fn take_rest(
         &mut self,
         turn: &mut Turn<'_>,

@@ -15,7 +15,7 @@ use crate::replica::step::{Turn, damaged};
 use crate::replica::stored::{read_page, read_run};
 
 impl Replica {
-    /// The answer to a question; `None` where there is none now, and the asker has to ask again.
+    /// Builds the response to a request. `None` if this node cannot respond yet, in which case the requester retries.
     pub(crate) fn answer_fetch(
         &mut self,
         turn: &mut Turn<'_>,
@@ -38,7 +38,7 @@ impl Replica {
         }
         let mut page = Page::empty(shard, fetch.round, self.epoch_of(shard)?);
         if let Need::Votes(Rejoin { epoch, .. }) = fetch.need {
-            // No vote of the asker's lost store counts from here on.
+            // From now on, no vote of the requester's lost store counts.
             self.outdate_earlier_stores(turn, from, epoch.n);
             if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
                 self.adopt_epoch(turn, shard, epoch);
@@ -101,9 +101,9 @@ impl Replica {
         match &fetch.need {
             Need::Stage => {
                 page.logs = self.logged_in(shard);
-                (page.statements, page.seen) = self.tell_of_absent(turn, shard);
+                (page.statements, page.seen) = self.report_absent_nodes(turn, shard);
             }
-            // What is not committed may wait for the asker's own vote.
+            // Omit uncommitted entries, which may be waiting for the requester's own vote.
             Need::Rows => {
                 let applied = self.prefixes(shard).into_iter();
                 page.logs = applied.map(|it| (it.origin, it.seq)).collect();
@@ -123,7 +123,7 @@ impl Replica {
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
         if self.is_near(node) && self.committers(shard).is_some() {
-            // An attempt under way may have counted the lost store.
+            // An attempt in progress may have counted the lost store.
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
@@ -139,8 +139,8 @@ impl Replica {
         })
     }
 
-    /// How far the logs of a node are held here, those it only told of included; and, where the two keep a roster, the entries behind
-    /// `theirs` that may not be committed: nobody else is asked for those.
+    /// The local positions of a node's logs, including logs that the node only announced. If both nodes share a roster, also returns the
+    /// possibly uncommitted entries after `theirs`, because no other request fetches those.
     fn logs_of(
         &self,
         turn: &Turn<'_>,

@@ -42,7 +42,7 @@ use crate::replica::step::Turn;
 use crate::replica::stored::{range_behind, read_named, read_page};
 
 impl RowCopy {
-    /// Keeps of each log what this sender has applied, too.
+    /// Lowers each log position to the one that this page's sender has applied.
     fn meet(&mut self, ends: &[End]) {
         let theirs = ends_of(ends);
         self.ends.retain(|origin, end| {
@@ -53,7 +53,7 @@ impl RowCopy {
     }
 }
 
-/// No log comes near it: what a peer says beyond that is nonsense, and would not leave room for another entry.
+/// An upper bound that no real log approaches. A higher position from a peer is invalid, and could overflow with the next entry.
 const SEQ_MAX: Seq = Seq::MAX / 2;
 
 fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
@@ -61,7 +61,7 @@ fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
     ends.map(|end| (end.origin, (end.seq, end.hlc))).collect()
 }
 
-/// Whether no row is here from the first one of a page to its last, and it names none twice.
+/// Whether this replica has no row in the page's key range, and the page has no duplicate rows.
 fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
     let (Some((first, _)), Some((last, _))) = (page.rows.first(), page.rows.last()) else {
         return true;
@@ -81,9 +81,10 @@ fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
             .is_sorted_by(|a, b| a.0.as_bytes() < b.0.as_bytes())
 }
 
-/// Rows are sent.
+/// Sending rows.
 impl Replica {
-    /// A peer asks for what it lacks of a shard. It gets entries where the logs still hold all that, and else the rows behind `after`.
+    /// Handles a peer's request for the data that it lacks in a shard. Sends log entries if the logs still have all of them, and otherwise
+    /// the rows after the key `after`.
     pub(crate) fn on_pull(
         &mut self,
         turn: &mut Turn<'_>,
@@ -107,7 +108,7 @@ impl Replica {
         }
         match (self.entries_beyond(turn, shard, &have), after) {
             (Err(damage), _) => drop(self.meet_damage(turn, damage)),
-            // A store that came back shorter has forgotten what it had dropped.
+            // A rolled-back store has forgotten which entries it had truncated.
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
                 self.send_page_of_rows(turn, from, shard, after)
             }
@@ -115,7 +116,7 @@ impl Replica {
         }
     }
 
-    /// Sends a page of a shard's rows: those behind `after`.
+    /// Sends a page of a shard's rows, starting after the key `after`.
     fn send_page_of_rows(&mut self, turn: &mut Turn<'_>, to: NodeId, shard: ShardId, after: Bytes) {
         let room = self.retention.page_bytes;
         let whole = !self.rules.broken(Mutant::SnapshotCutsKeys);
@@ -143,9 +144,9 @@ impl Replica {
     }
 }
 
-/// Rows are received.
+/// Receiving rows.
 impl Replica {
-    /// Takes up how far copies came in an earlier start.
+    /// Loads the progress of unfinished copies at startup.
     pub(crate) fn restore_copies(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         read_named::<RowCopy>(reader, layout::SNAPSHOT, |key, progress| {
             let held = layout::snapshot_of(key).and_then(|shard| self.shards.get_mut(&shard));
@@ -155,7 +156,7 @@ impl Replica {
         })
     }
 
-    /// Behind which row a peer's next page of a shard is to begin; `None` when another one sends them.
+    /// The key after which this peer's next page of a shard should start. `None` if another peer is sending the pages.
     pub(crate) fn page_wanted(
         &self,
         turn: &Turn<'_>,
@@ -175,14 +176,14 @@ impl Replica {
         other.is_none().then(|| progress.after.clone())
     }
 
-    /// A page of rows.
+    /// Handles a page of rows from a peer.
     pub(crate) fn on_page_of_rows(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
         let shard = page.shard;
         let asked = self
             .peers
             .get_mut(&from)
             .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
-        // One that was given up, since it took so long, is as good.
+        // A response to a pull that has timed out is still valid.
         let purpose = asked.unwrap_or(PullPurpose::Repair);
         let rows = page.rows.iter();
         let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
@@ -192,7 +193,7 @@ impl Replica {
         };
         let expected = held.copy.as_ref().map(|progress| &progress.after);
         if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.watermarks.gone {
-            // Somebody else's page was there first, or this one was read when its sender still held what is forgotten here.
+            // Another peer's page arrived first, or the sender read this page while it still had data that was garbage-collected here.
             return;
         }
         let news = page.retired > held.watermarks.retired;
@@ -216,14 +217,14 @@ impl Replica {
         progress.retired = progress.retired.min(page.retired);
         let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
         if unfinished.as_ref() == Some(&page.after) || !self.join_page(turn, &page) {
-            // Own rows that the engine can not step over, a newer format, or damage on the way: asking again at once would not help.
+            // The cause is unreadable local rows, a newer format, or damage in transit. An immediate retry would not help.
             return turn.note(Note::DamageMet);
         }
         if let Some((last, _)) = page.rows.last() {
             progress.after = last.as_bytes().clone();
         }
         if page.more || unfinished.is_some() {
-            // Rows behind an unfinished deletion come once more, and a join does no harm twice.
+            // The rows after an unfinished deletion are sent again, which is safe because merging is idempotent.
             progress.after = unfinished.unwrap_or(progress.after);
             turn.store(Family::Meta, layout::snapshot(shard), &progress);
             self.keep_progress(shard, progress);
@@ -235,16 +236,16 @@ impl Replica {
         let before = self.applied_in(shard);
         self.reach_ends(turn, shard, &progress.ends);
         self.progressed(turn, shard);
-        // One that brought nothing would bring nothing again: the next exchange tries.
+        // If the copy brought nothing, repeating it would not help. The next anti-entropy exchange tries again.
         match self.applied_in(shard) > before {
             true => self.pull(turn, from, shard, purpose),
             false => self.ask_others(turn, shard),
         }
     }
 
-    /// Joins the rows of a page to the own ones; whether all of them could be read.
+    /// Merges the rows of a page into the local rows. Returns whether all of them could be decoded.
     fn join_page(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> bool {
-        // A new replica holds none of them, which one search tells in place of one for each row.
+        // A new replica has none of these rows. One range scan then replaces a lookup for each row.
         let is_new = holds_none(turn, page);
         for (row, record) in &page.rows {
             let Ok(record) = Record::from_record(record) else {
@@ -256,15 +257,15 @@ impl Replica {
             if is_new {
                 self.join_to(turn, row, None, record, page.retired);
             } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
-                // The own row. `maintenance/repair` gets it back.
+                // The local row is damaged. `maintenance/repair` restores it.
                 self.meet_damage(turn, damage);
             }
         }
         true
     }
 
-    /// Whether the copy under way has passed a row with pages whose senders had applied all writes up to a clock value. Such a write
-    /// must not be applied again: its deletion may be forgotten, and no later page would take the row away.
+    /// Whether the copy in progress has passed a row, and its senders had applied all writes up to `written`. Such a write must not be
+    /// applied again: its tombstone may have been collected, and no later page would remove the row.
     pub(crate) fn copy_has_settled(&self, row: &Row, written: Hlc) -> bool {
         let copy = self
             .shards
@@ -274,9 +275,10 @@ impl Replica {
             && !self.rules.broken(Mutant::AppliedBehindCopy)
     }
 
-    /// Entries came. If they brought all that a copy under way was to bring, the rest of it is not needed.
+    /// Ends the copy in progress if log entries have delivered everything that it would bring.
     pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        // A node that lost data or is new also has to learn what the sender has retired, which no entry tells: else it never votes.
+        // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Otherwise it never
+        // votes.
         let awaits_pages = (self.is_lost() || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
@@ -305,8 +307,8 @@ impl Replica {
         }
     }
 
-    /// Deletes own rows that a page would hold if its sender had not forgotten them. There may be millions between two of its rows:
-    /// where it stops early, it returns the last one that it looked at.
+    /// Deletes the local rows in a page's range that its sender has garbage-collected. There may be millions between two rows of the page,
+    /// so this can stop early. It then returns the last key that it examined.
     fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
         let (from, end) = range_behind(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);
@@ -333,7 +335,7 @@ impl Replica {
             ControlFlow::Continue(())
         });
         if let Err(damage) = scanned {
-            // A damaged row ends the scan, and forgotten ones may lie behind it.
+            // A damaged row ends the scan, and more rows to delete may follow it.
             is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
             looked_at = looked_at.max(Some(page.after.clone().max(damage.key.clone())));
             self.meet_damage(turn, damage);
@@ -344,7 +346,7 @@ impl Replica {
         looked_at.filter(|_| is_unfinished)
     }
 
-    /// All rows are here: what their senders had forgotten is forgotten here, too.
+    /// Adopts the senders' `retired` watermark after a complete copy.
     fn take_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
         if let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks) {
             watermarks.retired = watermarks.retired.max(retired);
@@ -352,7 +354,7 @@ impl Replica {
         }
     }
 
-    /// All rows are here: every log counts as applied so far.
+    /// Advances each log to the copied position after a complete copy.
     fn reach_ends(
         &mut self,
         turn: &mut Turn<'_>,
@@ -372,7 +374,7 @@ impl Replica {
                 if log.logged < *seq {
                     self.meet_own_entries(turn, shard, *origin);
                 }
-                // Others hold more of an own log than was known here: it is committed.
+                // Other replicas have applied more of this node's log than it knew, so those entries are committed.
                 match self.may_be_void(shard, *origin) {
                     true => drop(self.drop_uncommitted(shard, *origin, *seq)),
                     false => self.commit_own(turn, shard, *origin, (*seq).min(log.logged)),

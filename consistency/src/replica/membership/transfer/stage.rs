@@ -23,36 +23,36 @@ use crate::replica::membership::Membership;
 use crate::replica::step::Turn;
 use crate::version::Ballot;
 
-/// What this node still has to get in the present stage.
+/// The data that this node still has to copy in the current stage.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(super) fetches: Fetches,
-    /// Rows that are proposed anew until this node has accepted a ballot as high as this, and from when on.
+    /// Rows to propose again until this node has accepted at least the given ballot, each with the earliest time to propose it.
     pub(super) proposed: BTreeMap<Row, (Ballot, Duration)>,
-    /// When what was copied would have come at the move's rate.
+    /// The time at which the bytes copied so far would have arrived at the move's rate limit.
     copied_until: Duration,
-    /// Shards of which all that one holder had is here. The rest is what clients wrote meanwhile, and comes as fast as it can.
+    /// Shards that were copied completely from one holder. The remainder consists of concurrent client writes, and is not rate-limited.
     copied: BTreeSet<ShardId>,
-    /// Shards of which this node may have missed entries while it was absent, with the holders of which any one has them.
+    /// Shards in which this node may have missed entries while it was absent, with the holders that each have all of those entries.
     missed: BTreeMap<ShardId, MissedSources>,
 }
 
 #[derive(Debug)]
 struct MissedSources {
     holders: BTreeSet<NodeId>,
-    /// Those of them of which the stage itself wants nothing.
+    /// The subset of `holders` that the stage itself does not need.
     spare: BTreeSet<NodeId>,
 }
 
 impl Transfers {
-    /// Shards that are not complete.
+    /// The number of incomplete shards.
     pub(crate) fn shards_left(&self) -> usize {
         let proposed: BTreeSet<ShardId> = self.proposed.keys().map(Row::shard).collect();
         let others = proposed.into_iter().filter(|it| !self.fetches.lacks(*it));
         self.fetches.len() + others.count()
     }
 
-    /// Whether no holder was heard yet that has what this node has missed of a shard.
+    /// Whether this node has yet to copy the entries of a shard that it missed while it was absent.
     pub(crate) fn lacks_missed(&self, shard: ShardId) -> bool {
         self.missed.contains_key(&shard)
     }
@@ -62,14 +62,14 @@ impl Transfers {
         now < self.copied_until
     }
 
-    /// The rate is another one: nothing waits for the one before.
+    /// Resets the rate limiter, because the rate has changed.
     pub(crate) fn forget_copied(&mut self) {
         self.copied_until = Duration::ZERO;
     }
 }
 
 impl Membership {
-    /// So many bytes of a first copy have come, which goes at this rate.
+    /// Counts received bytes of an initial copy against its rate limit.
     pub(crate) fn note_copied(&mut self, now: Duration, bytes: usize, rate: NonZeroU64) {
         self.moving.count_copied(bytes);
         let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
@@ -79,7 +79,7 @@ impl Membership {
 }
 
 impl Replica {
-    /// All that the present stage asks of this node, and what it has missed of earlier ones.
+    /// The transfers that the current stage requires of this node, and those that it missed in earlier stages.
     pub(crate) fn transfers_due(&self) -> Transfers {
         let mut due = Transfers::default();
         for shard in self.shards.keys().copied() {
@@ -91,7 +91,7 @@ impl Replica {
                 .chain(self.first_to_copy(shard).filter(|_| self.is_learner(shard)))
                 .filter(|it| *it != self.me.node && !self.moves().does_without(*it))
                 .collect();
-            let holders = self.hold_what_was_missed(shard);
+            let holders = self.sources_of_missed_entries(shard);
             due.fetches.want(shard, asked.union(&holders).copied());
             if !holders.is_empty() {
                 let spare = &holders - &asked;
@@ -101,7 +101,7 @@ impl Replica {
         due
     }
 
-    /// The holders of a shard from which the present stage wants this node to get something.
+    /// The holders from which this node must copy a shard in the current stage.
     fn asked_in_stage(&self, shard: ShardId) -> Option<&Voters> {
         let (me, placement) = (self.me.node, &self.shards.get(&shard)?.placement);
         match placement.stage()? {
@@ -113,7 +113,8 @@ impl Replica {
         }
     }
 
-    /// Of several replicas of a shard that is new to this region, the one that copies it over the border. The others copy from that one.
+    /// For a shard that is new to this region, the replica that copies it from another region. The other replicas then copy from that
+    /// replica.
     pub(super) fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
         let placement = &self.shards.get(&shard)?.placement;
         let sets = placement.sets_near(self.me.node)?;
@@ -148,9 +149,9 @@ impl Replica {
         waiting.filter(is_direct).take(room).collect()
     }
 
-    /// Whether a shard's first copy has to wait for the move's rate. The timer of the move goes on with it.
+    /// Whether a shard's initial copy must pause for the move's rate limit. The move timer resumes it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
-        // A node that has lost data votes in no shard before it has them all.
+        // A recovering node is not limited, because it cannot vote in any shard until it has all of them.
         self.goes_at_rate(shard) && self.membership.transfers.exceeds_rate(now) && !self.is_lost()
     }
 
@@ -158,20 +159,20 @@ impl Replica {
         self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
     }
 
-    /// The bytes a second at which a shard is copied, while that is bounded.
+    /// The rate limit for copying a shard, in bytes per second, while one applies.
     pub(crate) fn copy_rate(&self, shard: ShardId) -> Option<NonZeroU64> {
         let under_way = self.moves().under_way.as_ref()?;
         self.goes_at_rate(shard).then_some(under_way.max_rate)
     }
 
-    /// Whether this node is still at its first copy of a shard.
+    /// Whether this node's initial copy of a shard is still in progress.
     pub(crate) fn is_copying(&self, shard: ShardId) -> bool {
         self.stage() == Some(Stage::Learning)
             && self.is_learner(shard)
             && self.membership.transfers.fetches.lacks(shard)
     }
 
-    /// Whether this node serves a shard no longer, and has begun something there that may still end in an entry.
+    /// Whether this node has stopped serving a shard, but has operations in progress that may still append an entry.
     pub(crate) fn is_about_to_write_last(&self, shard: ShardId) -> bool {
         let Some(held) = self.shards.get(&shard) else {
             return false;
@@ -183,8 +184,8 @@ impl Replica {
             && !self.rules.broken(Mutant::LeaverAnswersEarly)
     }
 
-    /// All is here that a holder has of a shard, with the entries on which its word for absent nodes rests.
-    pub(super) fn got_for_stage(
+    /// Records that a shard was copied completely from one holder, including the entries behind its statements about absent nodes.
+    pub(super) fn finish_stage_copy(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,

@@ -29,7 +29,7 @@ use crate::value::State;
 use crate::version::Ballot;
 
 impl Replica {
-    /// Takes over the votes that are newer than this node's, and returns how many; `None` where their values are not told.
+    /// Adopts the votes that are newer than this node's, and returns their number. `None` if a needed value was not sent.
     pub(super) fn take_votes(
         &mut self,
         turn: &mut Turn<'_>,
@@ -90,7 +90,7 @@ impl Replica {
             && !self.rules.broken(Mutant::AbsentVotesIgnored)
     }
 
-    /// The whole value of a vote, if it was told, or this node's row has what was left out.
+    /// The complete value of a vote, if the value was sent and the local row can supply any state that was omitted.
     fn value_of(&self, turn: &Turn<'_>, vote: &Voted) -> Option<Arc<StrongValue>> {
         let mut value = vote.value.clone()?;
         if let Some(digest) = vote.bare {
@@ -103,7 +103,7 @@ impl Replica {
         Some(value)
     }
 
-    /// Proposes rows whose votes could not be taken over, until this node has accepted something newer.
+    /// Proposes the rows whose votes could not be adopted, until this node has accepted a newer ballot.
     pub(crate) fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
         let rows = self
             .membership
@@ -131,14 +131,14 @@ impl Replica {
         }
     }
 
-    /// Whether all holders of a shard have sent their last page, which tells the watermark. A proposal may find no value, and then
-    /// begins the row above that.
+    /// Whether all holders of a shard have sent their last page, which contains the watermark. A proposal that finds no value starts the
+    /// row above that watermark.
     fn has_watermarks(&self, shard: ShardId) -> bool {
         !self.membership.transfers.fetches.lacks(shard)
             || self.rules.broken(Mutant::LearnerProposes)
     }
 
-    /// So much of a vote as was asked for.
+    /// Builds a vote with the requested amount of detail.
     pub(super) fn voted(
         &self,
         turn: &Turn<'_>,
@@ -161,7 +161,7 @@ impl Replica {
     }
 }
 
-/// Of all that a state holds: two replicas that have accepted one ballot must have the same value.
+/// A digest of the entire state, because two replicas that accepted the same ballot must have the same value.
 fn digest_of(state: &State) -> u128 {
     xxhash_rust::xxh3::xxh3_128(&state.to_record())
 }

@@ -14,11 +14,11 @@ use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::session::Context;
 
-/// The node that has lost data.
+/// The recovering node's side.
 impl Replica {
-    /// The time in which it may have lost writes; `None` where it is nowhere the only replica of its region.
+    /// The time range in which this node may have lost writes. `None` if it is not its region's only replica of any shard.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
-        let (me, votes) = (self.me.node, self.membership.taking_over()?);
+        let (me, votes) = (self.me.node, self.membership.vote_recovery_mut()?);
         // A shard without other replicas is unrecoverable and serves no session, so it needs no gap.
         let is_alone = |held: &Shard| {
             held.placement.writers().contains(me)
@@ -44,8 +44,8 @@ impl Replica {
         votes.gap
     }
 
-    /// Has the configuration name that time; whether it does, or need not.
-    pub(super) fn tell_gap(&mut self, turn: &mut Turn<'_>) -> bool {
+    /// Proposes to add the gap to the configuration. Returns `true` once the configuration has it, or if no gap is needed.
+    pub(super) fn propose_gap(&mut self, turn: &mut Turn<'_>) -> bool {
         let (me, gap) = (self.me.node, self.own_gap(turn));
         let Some((known, gap)) = self.configuration().zip(gap) else {
             return true;
@@ -58,9 +58,9 @@ impl Replica {
     }
 }
 
-/// Everybody.
+/// Every node's side.
 impl Replica {
-    /// What a node has stated of its logs before a loss is not waited for: it states them all again.
+    /// Stops waiting for the log positions that a node stated before its loss. The node states all its logs again.
     pub(crate) fn follow_gaps(&mut self, before: Option<&Configuration>, now: &Configuration) {
         for (node, gaps) in &now.gaps {
             if before.and_then(|it| it.gaps.get(node)) != Some(gaps) {
@@ -69,14 +69,14 @@ impl Replica {
         }
     }
 
-    /// The times in which nodes may have lost writes.
+    /// The time ranges in which nodes may have lost writes.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
         let all = self.configuration().into_iter().flat_map(|it| &it.gaps);
         let decided = all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)));
         decided.chain(self.gaps_of_format_1())
     }
 
-    /// Whether a node is a replica of a shard, or a former node.
+    /// Whether a node is a replica of a shard, or has left the cluster.
     pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
         held.holders().contains(node) || !self.topology.has(node)
     }
@@ -98,7 +98,7 @@ impl Replica {
         })
     }
 
-    /// A context behind the times in which regions lost writes; `None` where none of it lies within one.
+    /// Advances a causal context past the gaps that contain its timestamps. `None` if no timestamp is in a gap.
     pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
         let in_region = |(node, gap)| Some((self.topology.region_of(node)?, gap));
         let mut beyond = None;

@@ -15,13 +15,13 @@ use crate::replica::peer::Peer;
 /// Why a node that lost data does not vote yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Obstacle {
-    /// It is under way: data or votes are being fetched.
+    /// Recovery is in progress: the node is fetching rows or votes.
     Fetching,
-    /// A record was met that is damaged: the node has to be rebuilt from its peers.
+    /// The node found a damaged record, and must be rebuilt from its peers.
     Damaged,
-    /// These hold what is needed, and do not answer or do not vote themselves.
+    /// Recovery needs these nodes, but they are unreachable or not voting.
     Silent(Vec<NodeId>),
-    /// So many replicas of a shard lost data that what they had decided together may be forgotten: these.
+    /// These replicas of a shard have lost their data. They are so many that a value chosen by them alone may be gone.
     TooManyLost(Vec<NodeId>),
 }
 
@@ -56,31 +56,34 @@ impl Replica {
         }
     }
 
-    /// The replicas of a shard that lost data, this one included, if what was decided may have been decided by them alone. Who
-    /// told its votes before it lost any counts.
+    /// The replicas of a shard that lost data, including this one, if they could have chosen a value on their own. A peer that sent its
+    /// votes before its loss does not count as lost.
     fn too_many_lost(&self) -> Option<Vec<NodeId>> {
-        self.too_many_lost_but(|node, peer| self.has_all_of(node, peer))
+        self.too_many_lost_except(|node, peer| self.has_all_of(node, peer))
     }
 
-    /// A peer has lost data. What it had told may be known to nobody else, and it votes again without asking this node: it may take over
-    /// a lower ballot, which then passes for chosen. So all votes are taken over anew, unless those of that peer are needed. Then
-    /// the peer waits for this node.
+    /// Discards the recovered votes after a peer has lost its data. The votes that it sent may be unknown to all other nodes, and it is
+    /// readmitted without querying this node. It could then recover a lower ballot, which would appear to be chosen. This node therefore
+    /// recovers all votes again, unless it needs that peer's votes. In that case the peer waits for this node.
     pub(crate) fn drop_votes_of_lost(&mut self) {
-        if self.is_taking_votes()
-            && self.too_many_lost_but(|_, _| false).is_none()
+        if self.is_recovering_votes()
+            && self.too_many_lost_except(|_, _| false).is_none()
             && !self.rules.broken(Mutant::LostVotesHandedOn)
         {
-            self.membership.ask_anew_after_loss();
+            self.membership.restart_recovery_requests();
         }
     }
 
-    /// As [`Replica::too_many_lost`], where these count as having told their votes.
-    fn too_many_lost_but(&self, has_told: impl Fn(NodeId, &Peer) -> bool) -> Option<Vec<NodeId>> {
+    /// Like [`Replica::too_many_lost`], but `has_told` selects the peers that count as having sent their votes.
+    fn too_many_lost_except(
+        &self,
+        has_told: impl Fn(NodeId, &Peer) -> bool,
+    ) -> Option<Vec<NodeId>> {
         let me = self.me.node;
         let forgot =
             |node, peer: &Peer| (peer.lost || self.is_outdated(node)) && !has_told(node, peer);
         let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
-        // A node that is given up will never tell. That matters where this one has committed with it.
+        // A force-removed node will never respond. That matters if this node has committed entries together with it.
         let forgetful = |voters: &Voters, node| {
             lost(node)
                 && (!self.remembers(node) || (self.moves().gives_up(node) && voters.contains(me)))
@@ -94,7 +97,7 @@ impl Replica {
         Some(voters.nodes().filter(|node| lost(*node)).collect())
     }
 
-    /// Whether a version gives up nodes whose votes one that has lost data still needs.
+    /// Whether a version force-removes nodes whose votes a recovering node still needs.
     pub(crate) fn strands_lost(&self, next: &Configuration) -> bool {
         let is_lost = |node| {
             let peer = self.peers.get(&node);
@@ -106,7 +109,7 @@ impl Replica {
             && !self.rules.broken(Mutant::WitnessGivenUp)
     }
 
-    /// Whether a peer has told its votes of every shard that both hold.
+    /// Whether a peer has sent its votes for every shard that both nodes hold.
     fn has_all_of(&self, node: NodeId, peer: &Peer) -> bool {
         self.membership.loss.as_ref().is_some_and(|loss| {
             let has = |shard: &_| !loss.fetches.awaits(*shard, node);
@@ -114,8 +117,8 @@ impl Replica {
         })
     }
 
-    /// Whether a peer remembers votes that are not all here. One that has lost data may hold those of this node's lost store until it
-    /// has heard of the loss. An old copy of a disk sends heartbeats before it knows of that.
+    /// Whether a peer has votes that this node still needs. A peer that has lost data may hold votes of this node's lost store until it has
+    /// heard of the loss. Heartbeats that an old disk image sent before it knew of the loss do not count.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
         let loss = self.membership.loss.as_ref();
         let untold = loss
@@ -126,7 +129,7 @@ impl Replica {
         remembers && !peer.shared.is_empty() && !self.has_all_of(node, peer)
     }
 
-    /// Whether every replica has told its votes that has not lost data itself.
+    /// Whether every replica that still has its data has sent its votes.
     pub(super) fn has_all_votes(&self) -> bool {
         let peers = || self.peers.iter().filter(|(_, it)| !it.shared.is_empty());
         !peers().any(|(node, peer)| self.needs_votes_of(*node, peer))

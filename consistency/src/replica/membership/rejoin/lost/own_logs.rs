@@ -16,7 +16,7 @@ use crate::replica::{Replica, Standing};
 use crate::version::Origin;
 
 impl Replica {
-    /// Takes over what a voter has kept of this node's lost store; whether all entries that it names are here.
+    /// Adopts a voter's data about this node's lost store. Returns whether this node has all the entries that the voter listed.
     pub(crate) fn take_remains(
         &mut self,
         turn: &mut Turn<'_>,
@@ -35,7 +35,7 @@ impl Replica {
             self.join_acceptor(turn, set, &acceptor);
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(remains.seen);
-        let votes = self.membership.taking_over();
+        let votes = self.membership.vote_recovery_mut();
         if let Some(told) = votes.and_then(|it| it.shards.get_mut(&shard)) {
             told.closed = told.closed.max(remains.closed);
             told.logs.extend(remains.logs.iter().map(|it| it.origin));
@@ -44,24 +44,24 @@ impl Replica {
         remains.logs.iter().all(is_here)
     }
 
-    /// Nothing is missing any more.
+    /// Readmits this node after a complete recovery.
     pub(super) fn vote_again(&mut self, turn: &mut Turn<'_>) {
         debug_assert!(self.is_lost(), "only a lost node is readmitted");
         debug_assert!(
-            !self.is_taking_votes() || self.shards_hidden() == 0,
+            !self.is_recovering_votes() || self.shards_hidden() == 0,
             "a node is not readmitted with a hidden shard"
         );
         let gap = self.own_gap(turn);
         let shards = self
             .membership
-            .taking_over()
+            .vote_recovery_mut()
             .into_iter()
             .flat_map(|it| &it.shards);
         let told = shards.flat_map(|(shard, told)| told.logs.iter().map(|it| (*shard, *it)));
         let told: Vec<(ShardId, Origin)> = told.collect();
         self.record_unrecoverable(turn);
         self.find_own_logs(turn, told.iter().map(|it| it.1).collect());
-        // Entries that others had of them and that are not known to be committed are this node's to finish.
+        // This node must finish committing the recovered entries that are not known to be committed.
         if let Err(damage) = self.restore_uncommitted(turn.reader) {
             self.meet_damage(turn, damage);
             return;
@@ -75,8 +75,8 @@ impl Replica {
                 self.adopt_epoch(turn, *shard, told.epoch);
             }
         }
-        // The sequence goes on above that of the lost store, wherever it had come to, as peers know since they were asked:
-        // should the old disk come back, it is an old one.
+        // Continue the store sequence above any value that the lost store can have reached. Peers know this bound from the vote requests,
+        // so they recognize the old disk as outdated if it returns.
         let epochs = votes.shards.values().map(|it| it.epoch.n);
         let above = epochs.fold(self.membership.seen_by_peers, u64::max);
         self.store_sequence = self.store_sequence.max(above);
@@ -89,11 +89,11 @@ impl Replica {
         self.store_readmitted(turn);
         turn.store(Family::Meta, layout::SURE.into(), &VerifiedPrefix::ALL);
         turn.note(Note::Readmitted);
-        self.refuse_oneself(turn);
+        self.fence_own_logs(turn);
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
             self.end_lost_logs(turn, &told, gap);
         }
-        // Others wait for what the lost store has stated of a log, until this one states less.
+        // Peers wait for the log positions that the lost store stated, until this store states lower ones.
         for (shard, origin) in told {
             if let Some(held) = self
                 .shards
@@ -107,11 +107,11 @@ impl Replica {
         }
         self.state_all_again();
         self.commit_what_waited(turn);
-        self.membership.seal_anew();
+        self.membership.reset_sealer();
         self.acknowledge_region(turn);
-        self.tell_votes(turn);
+        self.send_heartbeats_now(turn);
         self.membership.deciding.hurry();
-        // A comparison may have brought one peer a row whose log entry only the lost store had: no log tells the others of it.
+        // Repair may have given one peer a row whose log entry only the lost store had. No log would bring that row to the other peers.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
             self.begin_sweep(turn.now.monotonic, true, true);
         }

@@ -19,10 +19,11 @@ use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Whether a region is silent, and leaves a quorum of every shard: its nodes begin anew only when those vote.
+    /// Whether a region is unreachable and every shard has a quorum without it. Its nodes replace their stores only when those quorums
+    /// vote.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
-        // A region without peers is the own one, or none.
+        // A region without peers is this node's own region, or does not exist.
         !nodes().all(|(node, _)| self.is_outdated(*node))
             && !nodes().any(|(_, peer)| peer.reachable(now))
             && self.votes()
@@ -33,8 +34,8 @@ impl Replica {
                 || self.rules.broken(Mutant::OnlyHomeEvicted))
     }
 
-    /// Whether these nodes are a quorum of every shard, held here or not. Those of an accepted version count, too: the first one may be
-    /// chosen and stay unknown for as long as one decider is away.
+    /// Whether these nodes form a quorum of every shard, including shards that this node does not hold. The shards of an accepted version
+    /// count too, because the first version can be chosen yet stay unknown while one decider is unreachable.
     pub(crate) fn are_quorums(&self, stays: impl Fn(NodeId) -> bool) -> bool {
         let counts = !self.rules.broken(Mutant::AcceptedHomeEvicted);
         let accepted = self.accepted_configuration();
@@ -49,15 +50,15 @@ impl Replica {
         })
     }
 
-    /// An operator gives a region up.
+    /// Handles an operator's request to evict a region.
     pub(crate) fn on_evict(&mut self, turn: &mut Turn<'_>, region: RegionId) {
         if !self.may_evict(turn.now.monotonic, region) {
             return;
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        // A closed timestamp says nothing of shards that are not held here. Nor does an earlier eviction: who raised its `known` may
-        // lack them, too.
+        // A closed timestamp does not cover shards that this node does not hold. Neither does an earlier eviction, because the node that
+        // raised its `known` may lack those shards too.
         let is_sure = self.holds_all_of(region)
             || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
         let known = nodes
@@ -88,25 +89,25 @@ impl Replica {
             || self.rules.broken(Mutant::EvictorKnowsAll)
     }
 
-    /// Whether a node counts once a region is evicted.
+    /// Whether a node would still participate after this region is evicted.
     pub(crate) fn stays_without(&self, region: RegionId, node: NodeId) -> bool {
         !self.is_outdated(node) && self.topology.region_of(node) != Some(region)
     }
 
-    /// Whether the configuration has an eviction.
+    /// Whether the configuration contains an eviction.
     pub(crate) fn is_decided(&self, eviction: &Eviction) -> bool {
         let known = self.configuration();
         known.is_some_and(|it| it.evictions.has(eviction))
     }
 
-    /// What the next version is to say of evictions, where this node knows more than the present one.
+    /// The evictions for the next version, if this node knows more than the current version contains.
     pub(crate) fn evictions_due(&self) -> Option<Evictions> {
         let decided = &self.configuration()?.evictions;
         let next = decided.clone().joined(&self.membership.evicted.known);
         (next != *decided && !self.is_outdated(self.me.node)).then_some(next)
     }
 
-    /// A version says this of evictions.
+    /// Applies the evictions of a chosen version.
     pub(crate) fn follow_evictions(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
         for (node, at) in &decided.renewed {
             self.raise_renewed(turn, *node, *at);
@@ -120,7 +121,7 @@ impl Replica {
         self.yield_to_decided(turn, decided);
     }
 
-    /// Remembers this of a region, and nothing else.
+    /// Stores an eviction, replacing any previous eviction of the region.
     pub(crate) fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         let region = eviction.region;
         self.membership
@@ -135,7 +136,7 @@ impl Replica {
         let region = eviction.region;
         self.keep_eviction(turn, eviction);
         turn.note(Note::RegionEvicted);
-        // The eviction may be long past. Who has begun anew since may have votes that this node needs.
+        // The eviction may be old. A node that has replaced its store since then may have votes that this node needs.
         let (known, all) = (
             &self.membership.evicted.known,
             self.rules.broken(Mutant::RenewedTakenForLost),

@@ -17,20 +17,20 @@ use crate::value::State;
 use crate::version::{Dot, Tag};
 
 impl Replica {
-    /// Whether something may be missing here that this node had acknowledged before its region was evicted.
+    /// Whether this store may lack writes that this node acknowledged before its region was evicted.
     pub(crate) fn awaits_late_writes(&self) -> bool {
         self.membership.evicted.late == LateWrites::Awaited
     }
 
-    /// Whether the first stage of a move waits for late writes to be merged in. Later this node may have left the cluster, and
-    /// another one may stand in for quota shares that it took late.
+    /// Whether the first stage of a move must wait until late writes are merged. After that stage this node may have left the cluster, and
+    /// another node may take over quota shares that this node spent in late writes.
     pub(crate) fn stage_needs_late_writes(&self) -> bool {
         self.awaits_late_writes()
             && self.stage() == Some(Stage::Learning)
             && !self.rules.broken(Mutant::MovedBeforeMerged)
     }
 
-    /// What clients had written in an outdated store is merged in.
+    /// Records that the late writes from the outdated store have been merged.
     pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
         if self.awaits_late_writes() {
             self.membership.evicted.late = LateWrites::Merged;
@@ -38,13 +38,14 @@ impl Replica {
         }
     }
 
-    /// Once all nodes of an evicted region began anew and have merged in what was written there late, the others know all that it
-    /// ever wrote. An old copy of one of its stores that is put back has nothing to add then: what is missing was deleted.
+    /// Raises an eviction's `known` time once all nodes of the region have new stores and have merged their late writes. The other regions
+    /// then have everything that the region ever wrote. An old disk image that is restored later has nothing to add: any row that is
+    /// missing elsewhere was deleted.
     pub(crate) fn end_lateness(&mut self, turn: &mut Turn<'_>, from: NodeId) {
         let Some(eviction) = self.eviction_of(from).filter(|it| it.known < it.at) else {
             return;
         };
-        // A node of that region sees only its neighbours among the peers, and may have late writes itself.
+        // A node in that region sees only its neighbours among the peers, and may have late writes itself.
         if eviction.region == self.me.region && !self.rules.broken(Mutant::NeighbourEndsLateness) {
             return;
         }
@@ -63,7 +64,7 @@ impl Replica {
         }
     }
 
-    /// More of what an evicted region wrote is known to others.
+    /// Raises the time up to which other regions have an evicted region's writes.
     pub(crate) fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
         let held = self.membership.evicted.known.regions.get(&eviction.region);
         let more = held.is_some_and(|it| it.at == eviction.at && it.known < eviction.known);
@@ -72,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// Whether a register's write was made in a region that was evicted then, and came here in no other way than from an old store.
+    /// Whether a register's value is a late write: it was written in an evicted region, and reached this node only from an old store.
     pub(crate) fn is_late(&self, shard: ShardId, state: &State) -> bool {
         let State::Register(register) = state else {
             return false;
@@ -85,7 +86,7 @@ impl Replica {
         since && self.came_late(shard, dot)
     }
 
-    /// Whether an entry was made in a region that was evicted once, and never came here as one.
+    /// Whether an entry was written in a region that has been evicted, and never reached this node through the log.
     pub(crate) fn came_late(&self, shard: ShardId, Dot { origin, seq }: Dot) -> bool {
         let evicted = self.eviction_of(origin.node).is_some();
         let held = self.shards.get(&shard);
