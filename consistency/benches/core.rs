@@ -1,9 +1,9 @@
-//! What the core costs, without a network, a disk or a clock: `cargo bench -p hansa-consistency`.
+//! Benchmarks of the core without a network, a disk or a clock: `cargo bench -p hansa-consistency`.
 //!
-//! Stores are ordered maps in memory and messages arrive at once, so the figures are those of the rules alone. A cluster
-//! of three counts the steps of all its nodes together. What a node costs as a process measures `hansa-jepsen bench`.
+//! Stores are in-memory ordered maps and messages arrive immediately, so the figures cover only the protocol logic. For a cluster of three,
+//! they include the steps of all nodes. `hansa-jepsen bench` measures a node as a whole process.
 
-#![allow(clippy::expect_used)] // what fails here is to be seen, as in a test
+#![allow(clippy::expect_used)] // a failure should panic, as in a test
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hint::black_box;
@@ -32,19 +32,19 @@ use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
-/// Rows that operations go around.
+/// The number of rows that operations cycle through.
 const ROWS: u64 = 1024;
 /// The length of values, as in `hansa-jepsen bench`.
 const VALUE_BYTES: usize = 100;
-/// Time between two operations: heartbeats and other timers come as often as under load.
+/// The time between two operations, chosen so that heartbeats and other timers fire as often as under load.
 const PAUSE: Duration = Duration::from_micros(100);
-/// How long a request may take.
+/// The timeout of a request.
 const WITHIN: Duration = Duration::from_secs(5);
 const WALL_MS: u64 = 1_700_000_000_000;
-/// Regions of which a session has seen something.
+/// The number of regions in a session token.
 const SEEN: u8 = 7;
 
-/// A store that is durable at once.
+/// A store whose writes are durable immediately.
 #[derive(Default)]
 struct Store {
     families: BTreeMap<Family, BTreeMap<Bytes, Bytes>>,
@@ -77,7 +77,7 @@ impl Reader for Store {
     }
 }
 
-/// A node: its replica and what it holds.
+/// A node's replica and store.
 struct Machine {
     replica: Replica,
     store: Store,
@@ -149,7 +149,7 @@ impl Cluster {
         cluster
     }
 
-    /// Connects all nodes, and lets them meet.
+    /// Connects all nodes, and runs their startup checks.
     fn begin(&mut self) {
         let nodes: Vec<NodeId> = (0..self.machines.len() as u16).map(NodeId).collect();
         for node in &nodes {
@@ -175,7 +175,7 @@ impl Cluster {
         self.now.wall_ms = WALL_MS + self.now.monotonic.as_millis() as u64;
     }
 
-    /// One step of one node; what it says is under way then.
+    /// Runs one step of a node, and queues the messages that it sends.
     fn feed(&mut self, node: NodeId, event: Event) {
         let machine = &mut self.machines[usize::from(node.0)];
         let mut effects = std::mem::take(&mut self.effects);
@@ -204,14 +204,14 @@ impl Cluster {
         self.effects = effects;
     }
 
-    /// Delivers until nobody has anything to say any more.
+    /// Delivers messages until the queue is empty.
     fn deliver(&mut self) {
         while let Some((to, envelope)) = self.under_way.pop_front() {
             self.feed(to, Event::Received(envelope));
         }
     }
 
-    /// Lets the first node do something, until all is quiet.
+    /// Runs a request on the first node, and delivers all resulting messages.
     fn ask(&mut self, level: Level, command: Command) {
         self.pass(PAUSE);
         self.asked += 1;
@@ -235,7 +235,7 @@ fn value(number: u64) -> Bytes {
     vec![number as u8; VALUE_BYTES].into()
 }
 
-/// What is measured: a name, the level, and the command on the row of a number.
+/// A measured operation: its name, its level, and a function that builds the command for a row number.
 type Operation = (&'static str, Level, fn(u64) -> Command);
 
 const OPERATIONS: [Operation; 5] = [
@@ -252,7 +252,7 @@ const OPERATIONS: [Operation; 5] = [
     }),
 ];
 
-/// Steps of replicas, on rows that were written at the level that is measured.
+/// Measures replica steps, on rows that were written at the measured level.
 fn replica(criterion: &mut Criterion) {
     for (regions, group) in [(1, "one node"), (3, "three regions, all nodes")] {
         let mut group = criterion.benchmark_group(group);
@@ -306,7 +306,7 @@ fn record() -> Record {
     }
 }
 
-/// The join of rows, and an entry applied to one.
+/// Measures merging rows, and applying an entry to a row.
 fn merge(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("merge");
     let older = State::register(stamp(1), Some(value(1)));
@@ -344,7 +344,7 @@ fn merge(criterion: &mut Criterion) {
     });
 }
 
-/// What a session carries.
+/// Measures operations on session tokens.
 fn token(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("token of seven regions");
     let cluster = ClusterId::of("bench");
@@ -371,7 +371,7 @@ fn token(criterion: &mut Criterion) {
     });
 }
 
-/// What lies on disk.
+/// Measures the encoding of stored rows.
 fn stored(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("stored row of 100 bytes");
     let record = record();
@@ -388,7 +388,7 @@ fn stored(criterion: &mut Criterion) {
     });
 }
 
-/// What it costs to keep a sketch up to date: to be held against the step of an eventual put.
+/// Measures updating a sketch, for comparison with the step of an eventual put.
 fn sketch(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("sketch");
     let secret = Secret::new([7; 16]);

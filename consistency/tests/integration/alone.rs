@@ -1,5 +1,4 @@
-//! One replica alone in its region, event by event: what the scripts, which move whole clusters through
-//! time, can not bring about.
+//! Tests of a single replica, driven event by event. They cover situations that the whole-cluster scripts cannot produce.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,7 +29,7 @@ use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 
 const ME: NodeId = NodeId(0);
-/// A node of the other region, of which nothing is heard but that it answers a start.
+/// A node in the other region. Its only message is the response to the startup check.
 const FAR: NodeId = NodeId(1);
 const WIDE_REGISTERS: u16 = 0;
 const REGISTERS: u16 = 1;
@@ -39,7 +38,7 @@ const COUNTERS: u16 = 2;
 const SPREAD: u16 = 3;
 const MANY: u16 = 512;
 
-/// A disk on which every write is durable at once, and on which rows can be damaged.
+/// A disk whose writes are durable immediately, and whose rows can be damaged.
 #[derive(Default)]
 struct Disk {
     stored: BTreeMap<(Family, Bytes), Bytes>,
@@ -83,7 +82,7 @@ impl Reader for Disk {
     }
 }
 
-/// The replica, its disk, and what it said to itself and to its clients.
+/// The replica, its disk, its messages to itself, and its replies to clients.
 struct Alone {
     replica: Replica,
     disk: Disk,
@@ -192,7 +191,7 @@ impl Alone {
         self.begin();
     }
 
-    /// One step; what it says to itself stays queued.
+    /// Runs one step. Messages to the node itself stay queued.
     fn feed(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.replica.step(self.now, event, &self.disk, &mut effects);
@@ -217,14 +216,14 @@ impl Alone {
         }
     }
 
-    /// Delivers what it said to itself, until it has nothing to say any more.
+    /// Delivers the node's messages to itself until the queue is empty.
     fn run(&mut self) {
         while let Some(envelope) = self.to_self.pop_front() {
             self.feed(Event::Received(envelope));
         }
     }
 
-    /// Asks without waiting.
+    /// Sends a request without waiting for the reply.
     fn ask(&mut self, level: Level, command: Command) -> OpId {
         self.asked += 1;
         let id = OpId(self.asked);
@@ -233,7 +232,7 @@ impl Alone {
         id
     }
 
-    /// Accepts a value that some proposer left behind.
+    /// Accepts a value from a proposer that never completes it.
     fn accept(&mut self, row: &Row) {
         self.accept_in(row, 9, "1");
     }
@@ -261,7 +260,7 @@ impl Alone {
         self.to_self.clear();
     }
 
-    /// The outcome of a request after everything said was heard.
+    /// The outcome of a request, after all queued messages are delivered.
     fn outcome(&mut self, id: OpId) -> Result<Reply, Refusal> {
         self.run();
         self.replies.remove(&id).expect("an outcome")
@@ -287,7 +286,7 @@ fn a_proposed_read_of_one_region_reports_no_trip_between_regions() {
 }
 
 #[test]
-fn a_start_searches_shards_that_are_empty_again_in_small_steps() {
+fn the_tombstone_search_visits_empty_shards_in_small_steps_after_a_restart() {
     let mut alone = Alone::new();
     for key in 0..2 * MANY {
         let row = Row::new(KeyspaceId(SPREAD), MANY, &key.to_be_bytes(), b"", None);
@@ -345,19 +344,19 @@ fn a_damaged_row_is_refused_and_its_acceptor_is_silent() {
     let have = Ballot::ZERO;
     alone.feed(to_me(&cart, 9, |vote| Message::Read { vote, have }));
     assert_eq!(alone.to_self, []);
-    // Nothing was promised meanwhile, and a damaged row costs no vote.
+    // Nothing was promised in the meantime, and a damaged row does not stop the node from voting.
     alone.disk.damaged.remove(&damaged);
     let write = alone.ask(Level::Strong, put("plums"));
     assert!(alone.outcome(write).is_ok());
 }
 
 #[test]
-fn what_was_proposed_before_its_row_was_damaged_may_have_been_applied() {
+fn a_write_proposed_before_its_row_was_damaged_may_have_been_applied() {
     let mut alone = Alone::new();
     let cart = row(REGISTERS, "cart");
     let put = |value: &'static str| Command::Put(cart.clone(), value.into());
     let first = alone.ask(Level::Strong, put("apples"));
-    // The promise is heard, the value proposed, and the acceptance lost.
+    // The promise is delivered, the value is proposed, and the acceptance is lost.
     let promised = alone.to_self.pop_front().unwrap();
     alone.feed(Event::Received(promised));
     alone.to_self.clear();
@@ -394,7 +393,7 @@ fn after_a_restart_only_rows_without_an_entry_are_unsettled() {
 }
 
 #[test]
-fn a_start_finds_accepted_values_in_small_steps_and_misses_none() {
+fn startup_finds_all_accepted_values_in_small_steps() {
     let mut alone = Alone::new();
     let rows = 2 * RECOVERY_SLOTS_LOOKED;
     for number in 0..rows {
@@ -409,7 +408,7 @@ fn a_start_finds_accepted_values_in_small_steps_and_misses_none() {
     assert_eq!(alone.replica.status(alone.now).unsettled, rows);
 }
 
-/// So many deleted rows of a keyspace, in the order of the store.
+/// Deletes `count` rows in a keyspace, and returns them in storage order.
 fn deleted(alone: &mut Alone, keyspace: u16, count: usize) -> Vec<Row> {
     let rows = (0..count).map(|number| row(keyspace, &number.to_string()));
     let mut rows: Vec<Row> = rows.collect();
@@ -421,7 +420,7 @@ fn deleted(alone: &mut Alone, keyspace: u16, count: usize) -> Vec<Row> {
 }
 
 #[test]
-fn a_page_over_deleted_rows_ends_early_and_names_the_next() {
+fn a_scan_over_deleted_rows_ends_early_and_returns_the_next_key() {
     let mut alone = Alone::new();
     let rows = deleted(&mut alone, REGISTERS, SCAN_VISITED_MAX + 1);
     let shard = rows[0].shard();
@@ -440,7 +439,7 @@ fn a_page_over_deleted_rows_ends_early_and_names_the_next() {
 }
 
 #[test]
-fn rows_that_a_snapshot_has_forgotten_are_deleted_page_by_page() {
+fn rows_that_the_sender_of_a_copy_has_collected_are_deleted_page_by_page() {
     let mut alone = Alone::new();
     let most = Retention::default().page_bytes / TRANSFER_ROW_BYTES;
     let rows = deleted(&mut alone, WIDE_REGISTERS, most + 1);
@@ -462,7 +461,7 @@ fn rows_that_a_snapshot_has_forgotten_are_deleted_page_by_page() {
 }
 
 #[test]
-fn rows_that_nobody_can_settle_hold_up_no_others() {
+fn rows_that_cannot_be_settled_do_not_block_other_rows() {
     let mut alone = Alone::new();
     for number in 0..RECOVERY_ROWS_PER_TICK {
         alone.accept(&row(WIDE_REGISTERS, &number.to_string()));
@@ -506,7 +505,7 @@ fn a_second_value_under_an_accepted_ballot_is_refused() {
 }
 
 #[test]
-fn operations_nobody_waits_for_leave_their_places_in_the_queue() {
+fn cancelled_operations_free_their_places_in_the_queue() {
     let mut alone = Alone::new();
     let put = Command::Put(row(REGISTERS, "cart"), "1".into());
     let first = alone.ask(Level::Strong, put.clone());

@@ -1,5 +1,5 @@
-//! Money moves between rows of one partition key while links break, nodes crash and logs forget: nobody who reads the rows in
-//! one page ever finds another sum.
+//! Money moves between rows of one partition key while links fail, nodes crash and logs are truncated. A client that reads the rows in one
+//! page always finds the same sum.
 
 use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
@@ -9,17 +9,17 @@ use crate::support::Play;
 
 const SUM: i64 = 1000;
 
-/// What happens next; nodes by their number.
+/// One step of a test run. Nodes are identified by their index.
 #[derive(Clone, Debug)]
 enum Step {
-    /// The rows of the register are written, those of the counter changed.
+    /// Atomically writes the register rows, and atomically changes the counter rows.
     Move(usize, i64),
-    /// A row of another key, before or behind those: logs grow and pages end elsewhere.
+    /// Writes a row of another key, before or after those rows, so that logs grow and page boundaries shift.
     Write(usize, u8),
     Cut(usize, usize),
     Isolate(usize),
     Heal,
-    /// Crashes and starts again.
+    /// Crashes and restarts the node.
     Restart(usize),
     Wait(u64),
 }
@@ -42,7 +42,7 @@ fn name(node: usize) -> char {
     ['a', 'b', 'c'][node]
 }
 
-/// The commands of a step, as scripts have them.
+/// The script commands for a step.
 fn commands(step: &Step) -> Vec<String> {
     match step {
         Step::Move(node, cash) => {
@@ -89,7 +89,7 @@ fn numbers(page: &str) -> Vec<i64> {
     words.filter_map(|word| word.parse().ok()).collect()
 }
 
-/// Plays the steps; the first page that shows another sum.
+/// Runs the steps. Fails with the first page that has a wrong sum.
 fn play(rules: Rules, steps: &[Step]) -> Result<(), String> {
     let mut play = Play::new(rules);
     play.run("cluster keep=1 page=160");
@@ -126,13 +126,13 @@ fn look(rules: Rules, cases: u32) -> Result<(), String> {
 }
 
 #[test]
-fn nobody_sees_a_part_whatever_breaks() {
+fn a_read_never_sees_part_of_an_atomic_write_under_faults() {
     look(Rules::default(), 40).unwrap();
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_part_is_seen_when_a_rule_is_broken() {
+fn mutants_that_split_an_atomic_write_are_detected() {
     use hansa_consistency::mutants::Mutant;
     for mutant in [Mutant::AtomicHalved, Mutant::SnapshotCutsKeys] {
         let found = look(Rules::without(mutant), 2000);

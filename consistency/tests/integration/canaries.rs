@@ -1,7 +1,7 @@
-//! Canaries: whatever is cut, crashed, lost, put back in an old state or evicted, nothing that was deleted by somebody who had seen it
-//! comes back, and nothing else is gone.
+//! Canary rows under partitions, crashes, lost disks, rolled-back disks and evictions. A row that was deleted by a client that had seen it
+//! never comes back, and no other row is lost.
 //!
-//! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` plays as many stories.
+//! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` runs that many generated stories.
 
 use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
@@ -10,36 +10,36 @@ use proptest::test_runner::TestRunner;
 use crate::support::Play;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
-/// The last ones are elements of a set.
+/// The number of canaries. The first `REGISTERS` are registers, and the others are set elements.
 const CANARIES: usize = 6;
 const REGISTERS: usize = 4;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Writes a canary, unless that was done. Nobody ever writes it again.
+    /// Writes a canary, unless it was written before. Each canary is written at most once.
     Write(usize, usize, bool),
-    /// Deletes a canary, at a node that shows it.
+    /// Deletes a canary, if it is visible at the node.
     Delete(usize, usize, bool),
     Tick(u16),
     Cut(usize),
-    /// The operator gives the region up that was cut off.
+    /// Isolates a region and evicts it.
     Evict(usize),
     Heal,
     Restart(usize),
     Copy(usize),
-    /// The store of the copy is put back; all that was written since is known to others.
+    /// Restores the store from the copy, after all later writes have been replicated.
     Rewind(usize),
-    /// The disk is gone; all that was written is known to others.
+    /// Destroys the disk, after all writes have been replicated.
     Destroy(usize),
 }
 
-/// What became of a canary.
+/// The expected state of a canary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Canary {
     Unwritten,
     Alive,
     Deleted,
-    /// A write of it has no known outcome.
+    /// A write to the canary has an unknown outcome.
     Open,
 }
 
@@ -89,7 +89,7 @@ impl Story {
         }
     }
 
-    /// A write, and what is known of it then.
+    /// Runs a write, and updates the canary's expected state from the outcome.
     fn write(&mut self, command: &str, strong: bool, canary: usize, then: Canary) {
         let level = if strong { " level=strong" } else { "" };
         let said = self.play.run(&format!("{command}{level}"));
@@ -145,7 +145,7 @@ impl Story {
             Step::Destroy(node) => {
                 self.run(&["heal", "tick 40s"]);
                 self.lose(node, Some("destroy"));
-                // One after the other: what a majority lost is lost.
+                // Wait for the recovery, because data that a majority loses at once is gone.
                 self.run(&["tick 40s"]);
             }
         }
@@ -167,7 +167,8 @@ impl Story {
     }
 }
 
-/// What is wrong in the end. From step `configured` on a node proposes the first version of the configuration, which decides evictions.
+/// Runs a story and checks the final state. From step `configured` on, a node proposes the first configuration version, after which the
+/// configuration decides evictions.
 fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> {
     let mut story = Story::new(rules);
     for (at, step) in steps.iter().enumerate() {
@@ -196,7 +197,7 @@ fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> 
 }
 
 #[test]
-fn what_was_deleted_stays_so_and_nothing_else_is_gone() {
+fn deleted_rows_stay_deleted_and_no_other_row_is_lost() {
     let cases = std::env::var_os("HANSA_CANARIES");
     let cases = cases.map_or(200, |cases| cases.to_str().unwrap().parse().unwrap());
     let config = ProptestConfig {
@@ -211,7 +212,7 @@ fn what_was_deleted_stays_so_and_nothing_else_is_gone() {
     played.unwrap();
 }
 
-/// The same stories each time: whether one of them shows that the rule is broken.
+/// Checks that a fixed set of stories detects each of these mutants.
 #[cfg(feature = "mutants")]
 #[test]
 fn canaries_notice_that_a_rule_is_broken() {

@@ -1,5 +1,5 @@
-//! The conflict log, held against what really happened: whatever is written where, cut and healed in between, every
-//! value that nobody knowingly replaced is found on some node, and none that was only followed.
+//! Compares the conflict log with the real history of generated writes and partitions. Every value that was lost without being seen is
+//! recorded on some node, and no value without a concurrent write is.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +32,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-/// The value that a node shows.
+/// The value that a node returns.
 fn shown(play: &mut Play, node: &str, key: &str) -> Option<String> {
     let line = play.run(&format!("{node} get registers/{key}"));
     let value = line.strip_prefix("value ")?;
     value.split(' ').next().map(str::to_owned)
 }
 
-/// What each value was written over; every value names its key.
+/// For each value, the value that it overwrote. Every value starts with its key.
 type Over = BTreeMap<String, Option<String>>;
 
 fn follows(over: &Over, later: &str, earlier: &str) -> bool {
@@ -62,7 +62,7 @@ fn play(steps: &[Step]) -> (Play, Over) {
                 let before = shown(&mut play, node, key);
                 let value = format!("{key}{number}");
                 let said = play.run(&format!("{node} put registers/{key} {value}"));
-                // Who was restarted again and again has a clock that is ahead: it takes nothing for a moment.
+                // A node that restarts repeatedly has a clock that is ahead, and briefly rejects writes.
                 assert!(
                     said.contains("written") || said.contains("applied=no"),
                     "{said}"
@@ -77,7 +77,7 @@ fn play(steps: &[Step]) -> (Play, Over) {
             Step::Restart(node) => {
                 play.run(&format!("crash {}", NODES[*node]));
                 play.run(&format!("start {}", NODES[*node]));
-                // Writes wait for an answer of peers: what comes by meanwhile would be before them, and not known here.
+                // Writes wait for the startup check. Values that arrive meanwhile would precede them without this test knowing.
                 play.run("tick 2s");
             }
         }
@@ -91,7 +91,7 @@ fn play(steps: &[Step]) -> (Play, Over) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
     #[test]
-    fn every_value_that_lost_unseen_is_found_and_no_other(steps in steps()) {
+    fn the_conflict_log_has_exactly_the_values_lost_to_concurrent_writes(steps in steps()) {
         let (mut play, over) = play(&steps);
         let ledgers: Vec<String> = NODES.map(|node| play.run(&format!("conflicts {node}"))).into();
         let ledgers = ledgers.join("\n");

@@ -1,4 +1,4 @@
-//! Three, five and three nodes in each of three regions under a steady load of strong writes, in virtual time.
+//! Scales each of three regions from three to five nodes and back, under a steady load of strong writes, in virtual time.
 
 #[cfg(test)]
 mod scaling {
@@ -12,15 +12,15 @@ mod scaling {
 
     const THREE: &str = "a1,a2,a3,b1,b2,b3,c1,c2,c3";
     const FIVE: &str = "a1,a2,a3,a4,a5,b1,b2,b3,b4,b5,c1,c2,c3,c4,c5";
-    /// The numbers of the nodes that stay, which are the ones that clients ask.
+    /// The nodes that stay, to which clients send their requests.
     const ASKED: [u16; 9] = [0, 1, 2, 5, 6, 7, 10, 11, 12];
     const COUNTERS: KeyspaceId = KeyspaceId(1);
     const SHARDS: u16 = 8;
     const KEYS: usize = 200;
-    /// Between two writes.
+    /// The time between two writes.
     const PACE: Duration = Duration::from_millis(10);
     const DEADLINE: Duration = Duration::from_secs(5);
-    /// A change ends within so many writes.
+    /// A topology change must finish within this many writes.
     const WRITES_MAX: usize = 6000;
 
     struct Load {
@@ -28,7 +28,7 @@ mod scaling {
         written: usize,
     }
 
-    /// How long writes took, shortest first, each with the place of its node in `ASKED`.
+    /// The sorted write latencies, each with the index of its node in `ASKED`.
     struct Times(Vec<(Duration, usize)>);
 
     impl Times {
@@ -37,7 +37,7 @@ mod scaling {
             [50, 99, 100].map(|percent| self.0[(self.0.len() - 1) * percent / 100].0)
         }
 
-        /// The most that a write took longer than the shortest of its node `before`, as a multiple of that round trip.
+        /// The largest extra latency of a write over its node's fastest write in `before`, as a multiple of that round trip.
         fn most_added_to(&self, before: &Times) -> f64 {
             let usual = |node| before.0.iter().find(|it| it.1 == node).unwrap().0;
             let added =
@@ -61,7 +61,7 @@ mod scaling {
             began
         }
 
-        /// Writes until it is over, none of which may fail.
+        /// Writes until `is_over` returns `true`. No write may fail.
         fn until(&mut self, is_over: impl Fn(&mut Load) -> bool) -> Times {
             let mut asked = Vec::new();
             while !is_over(self) {
@@ -83,7 +83,7 @@ mod scaling {
             (at, reply.unwrap().answer)
         }
 
-        /// Whether all nodes know the end of the change that began with this version.
+        /// Whether all nodes know that the change that began with this version has ended.
         fn has_moved(&self, begun: u64) -> bool {
             let machines = self.play.cluster.machines.values();
             let mut known = machines.map(|it| it.replica.as_ref().unwrap().configuration());
@@ -102,7 +102,7 @@ mod scaling {
     }
 
     #[test]
-    fn nor_with_three_replicas_in_each_region() {
+    fn no_strong_write_fails_or_takes_much_longer_while_regions_of_three_replicas_scale() {
         grow_and_shrink(3);
     }
 
@@ -147,7 +147,8 @@ mod scaling {
     }
 }
 
-/// The bytes that new nodes are sent. The data, a page of rows and the links are a 16th of 512 MiB, 1 MiB, 20 MB/s and 1 GB/s.
+/// Tests of the bytes sent to new nodes. Sizes and speeds are scaled to 1/16 of 512 MiB of data, 1 MiB pages, and links of 20 MB/s and 1
+/// GB/s.
 #[cfg(test)]
 mod copying {
     use std::time::Duration;
@@ -168,7 +169,7 @@ mod copying {
         Row::new(KeyspaceId(0), SHARDS, &key.to_be_bytes(), b"", None).unwrap()
     }
 
-    /// Nodes of five regions of five, with rows of which every other one was written at level strong.
+    /// A cluster of these nodes, out of five regions of five. Every second row is written at the strong level.
     fn filled(nodes: &str, replicas: u16) -> Play {
         let mut play = Play::new(Default::default());
         play.run("cluster regions=5 nodes=5 keep=100000 page=65536");
@@ -197,7 +198,7 @@ mod copying {
         }
     }
 
-    /// Has some nodes join over a link that breaks so often, and returns the bytes that it has carried.
+    /// Adds nodes behind a link that fails `breaks` times, and returns the bytes that the link carried.
     fn grow(
         play: &mut Play,
         nodes: &str,
@@ -268,7 +269,7 @@ mod copying {
     }
 
     #[test]
-    fn a_copy_goes_at_the_rate_that_was_named_last() {
+    fn a_copy_follows_the_most_recent_rate_limit() {
         let mut play = filled("a1,b1,c1", 1);
         play.cluster.post.inlet = Some(inlet(&[15], LAN_BYTES_PER_SECOND));
         play.run("move a1 a1,b1,c1,d1 rate=1");
@@ -293,7 +294,7 @@ mod copying {
         play.run("found a1,b1,c1");
         play.run("move a1 a2,b1,c1 rate=400000");
         play.run("tick 1s");
-        // A megabyte a second: one answer never has all that is missing.
+        // One megabyte per second, so that no single response has all missing data.
         let write = |play: &mut Play, number: usize| {
             play.run(&format!(
                 "a1 put registers/k{} {}",

@@ -1,8 +1,7 @@
 //! Laws of values, entries and encodings, over generated cases.
 //!
-//! Merging is a join; equal states have one encoding; what is encoded comes back; noise is
-//! refused without a panic; the order in which replicas hear of entries leaves no trace; and
-//! the `crdts` crate, an independent implementation, agrees on every value.
+//! Merging is a join, and equal states have one encoding. Encodings round-trip, and random bytes are rejected without a panic. The delivery
+//! order of entries does not affect the result. The `crdts` crate, an independent implementation, agrees on every value.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 const NODES: u16 = 3;
 
-/// Failing cases are printed, not written beside the sources.
+/// Failing cases are printed instead of being saved in the source tree.
 fn config() -> ProptestConfig {
     ProptestConfig {
         failure_persistence: None,
@@ -68,7 +67,7 @@ fn stamps() -> impl Strategy<Value = Stamp> {
     })
 }
 
-/// A stamp names one write, so the bytes are a function of it; some writes are deletes.
+/// A stamp identifies one write, so the value is a function of the stamp. Some writes are deletes.
 fn written(stamp: &Stamp) -> Option<Bytes> {
     let bytes = Bytes::copy_from_slice(&stamp.ordered_bytes());
     (stamp.hlc.0 != 2).then_some(bytes)
@@ -107,7 +106,7 @@ fn counters() -> impl Strategy<Value = State> {
     })
 }
 
-/// What happened to an element: adds of both kinds, and removes of what was there.
+/// Element states built from eventual adds, strong adds, and removes of the observed adds.
 fn elements() -> impl Strategy<Value = State> {
     vec((0..=NODES + 1, 1u64..6), 0..8).prop_map(|steps| {
         let mut element = State::Element(Element::default());
@@ -126,7 +125,7 @@ fn elements() -> impl Strategy<Value = State> {
     })
 }
 
-/// What nodes added, took and gave each other, though they may not have had it.
+/// Quota states built from additions, spending and transfers between nodes, which may exceed a node's share.
 fn quotas() -> impl Strategy<Value = State> {
     vec((0..NODES, 0..=NODES, -4i64..5), 0..6).prop_map(|steps| {
         let mut state = State::Quota(Quota::default());
@@ -144,7 +143,7 @@ fn quotas() -> impl Strategy<Value = State> {
     })
 }
 
-/// Few items: what they are hashed to meets often enough.
+/// Distinct counts over few different items, so that hashes coincide often enough.
 fn distincts() -> impl Strategy<Value = State> {
     let few = vec(any::<u8>(), 0..30);
     let many = (0..3000u32, 2000..6000u32).prop_map(|(from, count)| (from, from + count));
@@ -163,7 +162,7 @@ fn distincts() -> impl Strategy<Value = State> {
     ]
 }
 
-/// Writes and deletes of a multi row: blind ones, and ones over what was there. The bytes are a function of the name.
+/// States of a multi row, built from writes and deletes that are blind or replace the observed values. Each value is a function of its ID.
 fn siblings() -> impl Strategy<Value = State> {
     vec((0..=NODES, 1u64..6, any::<bool>(), any::<bool>()), 0..8).prop_map(|writes| {
         let mut siblings = Siblings::default();
@@ -270,7 +269,7 @@ fn records() -> impl Strategy<Value = Record> {
     })
 }
 
-/// Values as groups of increments, some with request ids, make them.
+/// Strong values built from batches of increments, some with request IDs.
 fn strong_values() -> impl Strategy<Value = StrongValue> {
     let operation = (
         any::<i32>(),
@@ -403,7 +402,7 @@ fn comes_back<T: Encode + PartialEq + std::fmt::Debug>(value: &T) -> Result<(), 
     Ok(())
 }
 
-/// A damaged record is refused or is another value; it never panics. A shortened one is refused.
+/// A damaged record is rejected or decodes to another value, and never panics. A truncated record is rejected.
 fn survives_damage<T: Encode>(record: &Bytes, at: usize, bits: u8) -> Result<(), TestCaseError> {
     let mut damaged = record.to_vec();
     let at = at % damaged.len();
@@ -417,7 +416,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn what_is_encoded_comes_back(
+    fn generated_values_survive_encoding(
         state in states(), entry in entries(), record in records(), context in contexts(),
         value in strong_values(), n in 1u64..9,
     ) {
@@ -473,8 +472,8 @@ impl View {
         }
     }
 
-    /// What must not depend on the order of delivery: states, and what is known chosen. (How a
-    /// replica came to a state, `touched` and `deps`, may differ: each is a sound past of it.)
+    /// The parts that must not depend on the delivery order: the states and the chosen ballots. `touched` and `deps` may differ, because
+    /// each order gives a valid causal past.
     fn essence(&self) -> Vec<(Row, Bytes, Ballot)> {
         let rows = self.0.iter();
         rows.map(|(row, r)| (row.clone(), r.state.to_record(), r.chosen))
@@ -482,10 +481,10 @@ impl View {
     }
 }
 
-/// What one origin wrote.
+/// The entries of one origin.
 type Log = Vec<Entry>;
 
-/// Three regions write and hear of each other in the order of `steps`: (node, what, number).
+/// Three regions write and receive each other's entries in the order of `steps`, which are (node, action, number).
 fn logs(steps: &[(u16, u8, u8)]) -> Vec<Log> {
     let mut views = vec![View::default(); usize::from(NODES)];
     let mut logs: Vec<Log> = vec![Vec::new(); usize::from(NODES)];
@@ -583,14 +582,14 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn the_order_of_delivery_leaves_no_trace(
+    fn the_delivery_order_does_not_affect_the_result(
         steps in vec((0..NODES, 0u8..5, 0u8..9), 0..60),
         order in vec(any::<u8>(), 0..60), other in vec(any::<u8>(), 0..60),
     ) {
         let logs = logs(&steps);
         let one = delivered(&logs, &order);
         prop_assert_eq!(one.essence(), delivered(&logs, &other).essence());
-        // Hearing of everything twice changes nothing either.
+        // Delivering every entry twice changes nothing either.
         let mut twice = one.clone();
         for (region, log) in (0..).map(RegionId).zip(&logs) {
             log.iter().for_each(|entry| twice.apply(region, entry));
@@ -643,9 +642,8 @@ proptest! {
         }
     }
 
-    /// Adds and removes of a few elements at three nodes; each hears of another's operations in
-    /// the order in which that one made them, at any time. Our removes also tell of removes that
-    /// their node had heard of, so on the way ours may know of a remove earlier than the oracle.
+    /// Three nodes add and remove a few elements. Each receives another node's operations in order, at any time. A remove in Hansa also
+    /// carries the removes that its node has seen, so Hansa may apply a remove earlier than the oracle.
     #[test]
     fn elements_agree_with_orswot(steps in vec((0..NODES, 0u8..4, 0u8..4), 0..80)) {
         let mut nodes: Vec<SetNode> = (0..NODES).map(SetNode::new).collect();
@@ -672,7 +670,7 @@ proptest! {
     }
 }
 
-/// One node hears of the next operation of another; `false` when there is none.
+/// Delivers the next operation of one node to another. Returns `false` if there is none.
 fn hear_next(nodes: &mut [SetNode], at: usize, from: usize) -> bool {
     let next = nodes[at].heard[from];
     let made = nodes[from].made.get(next).filter(|_| from != at).cloned();
@@ -686,7 +684,7 @@ fn hear_next(nodes: &mut [SetNode], at: usize, from: usize) -> bool {
 /// An operation on a set: the element, our change, the oracle's operation.
 type Made = (u8, State, crdts::orswot::Op<u8, u16>);
 
-/// One node's set, twice.
+/// One node's set, both as Hansa rows and in the oracle.
 struct SetNode {
     id: u16,
     rows: BTreeMap<u8, State>,
@@ -711,7 +709,7 @@ impl SetNode {
         self.rows.get(&element).cloned().unwrap_or_else(none)
     }
 
-    /// The members by our rows and by the oracle.
+    /// The members according to Hansa's rows and according to the oracle.
     fn members(&self) -> (BTreeSet<u8>, BTreeSet<u8>) {
         let ours = self.rows.iter().filter(|(_, row)| row.present());
         let oracle = (0..4).filter(|element| self.oracle.contains(element).val);

@@ -1,16 +1,16 @@
-//! Three days without a region, in virtual time: what the others keep for it is bounded, and so is what it keeps for them.
+//! A region is isolated for three days of virtual time. The data that each side retains for the other stays bounded.
 
 use hansa_consistency::mutants::Rules;
 
 use crate::support::Play;
 
 const HOURS: u32 = 72;
-/// What logs may keep, bytes.
+/// The size limit of the logs, in bytes.
 const LOG_BYTES: usize = 6000;
-/// What is written in an hour, and all rows with their deletions: less than this.
+/// An upper bound on the bytes written in one hour, and on the size of all rows and tombstones.
 const ROWS_BYTES: usize = 6000;
 
-/// The bytes of a node's entries, and of all else.
+/// The stored bytes of a node's log entries, and of all its other records.
 fn stored(play: &mut Play, node: &str) -> [usize; 2] {
     let said = play.run(&format!("stored {node}"));
     let numbers = said.split(' ').map(|it| it.split_once('=').unwrap().1);

@@ -1,15 +1,14 @@
-//! The contract, cell by cell: every (write level, read level) pair, with what is promised
-//! and, where there is one, an anomaly that is permitted.
+//! Tests every pair of write level and read level: its guarantee and, where there is one, a permitted anomaly.
 //!
-//! The table in `docs/reference/guarantees.md` names these tests. The commands stand in
-//! `support/play.rs`; region a is 45 ms from b and 75 ms from c.
+//! The table in `docs/reference/guarantees.md` names these tests. `support/play.rs` documents the commands. Region a is 45 ms from b and 75
+//! ms from c.
 
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Level, Reason};
 
 use crate::support::Play;
 
-/// Runs each command and holds what it shows against the words wanted: all of them must appear.
+/// Runs each command, and checks that its output contains all expected parts.
 fn play(story: &[(&str, &str)]) {
     let mut play = Play::new(Rules::default());
     for (at, (command, wanted)) in story.iter().enumerate() {
@@ -23,8 +22,8 @@ fn play(story: &[(&str, &str)]) {
     }
 }
 
-/// Promised: durable in its region when acknowledged, visible there at once, and everywhere in the
-/// end; all views converge. Permitted: another region shows the past meanwhile.
+/// Promised: an acknowledged write is durable and visible in its region, and eventually visible everywhere. All views converge. Permitted:
+/// another region returns stale data meanwhile.
 #[test]
 fn eventual_write_eventual_read() {
     play(&[
@@ -109,11 +108,11 @@ fn session_write_session_read() {
         ("c put registers/k v2 level=session session=s", "written"),
         ("a get registers/k level=session session=other", "value v1"),
         ("a get registers/k level=session session=s", "value v2"),
-        // Monotonic reads: who has read v2 never reads v1 again.
+        // Monotonic reads: a session that has read v2 never reads v1 again.
         ("b get registers/k level=eventual", "value v1"),
         ("a get registers/k level=session session=reader", "value v2"),
         ("b get registers/k level=session session=reader", "value v2"),
-        // Writes follow reads: what the reader writes has v2 as its past for everybody.
+        // Writes follow reads: the reader's write is ordered after v2 in every region.
         (
             "b put registers/k v3 level=session session=reader",
             "written",
@@ -146,8 +145,8 @@ fn session_write_strong_read() {
     ]);
 }
 
-/// Promised: visible in the writer's region when acknowledged, everywhere in the end, and no replica
-/// that showed it shows an older value again. Permitted: another region shows the past meanwhile.
+/// Promised: an acknowledged write is visible in the writer's region, and eventually everywhere. A replica that has returned it never
+/// returns an older value. Permitted: another region returns stale data meanwhile.
 #[test]
 fn strong_put_eventual_read() {
     play(&[
@@ -212,8 +211,8 @@ fn strong_cas_eventual_read() {
     ]);
 }
 
-/// Promised: the session sees its compare-and-set in every region, and a refused one teaches it what
-/// refused it. Permitted: another session does not see it yet.
+/// Promised: the session sees its compare-and-set in every region. After a failed one, it sees the value that failed the condition.
+/// Permitted: another session does not see it yet.
 #[test]
 fn strong_cas_session_read() {
     play(&[
@@ -258,9 +257,9 @@ fn strong_cas_strong_read() {
     ]);
 }
 
-/// The document lists every reason for which a request is refused, and every cell by its test.
+/// The documentation lists every error reason, and the test of every cell.
 #[test]
-fn the_document_names_every_reason_and_every_cell() {
+fn the_documentation_lists_every_error_reason_and_level_pair() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = |name: &str| std::fs::read_to_string(folder.join("../docs/reference").join(name));
     let (errors, document) = (page("errors.md").unwrap(), page("guarantees.md").unwrap());

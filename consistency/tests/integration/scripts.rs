@@ -68,7 +68,7 @@ fn files() -> Vec<PathBuf> {
     scripts_by_name(&folder()).into_values().collect()
 }
 
-/// The script with what its commands show now.
+/// Runs a script, and returns it with the actual output of its commands.
 fn played(script: &str) -> String {
     played_under(Rules::default(), script)
 }
@@ -176,7 +176,7 @@ fn every_script_begins_with_its_story_and_shows_something() {
     }
 }
 
-/// Scripts that are there for one rule: without it they show something else.
+/// A script that a mutant names must produce different output under that mutant.
 #[cfg(feature = "mutants")]
 #[test]
 fn scripts_notice_that_their_rule_is_broken() {

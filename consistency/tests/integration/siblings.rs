@@ -1,6 +1,6 @@
-//! What becomes of the values of a `multi` row, over generated histories of three nodes and their clients.
+//! Tests the values of a `multi` row over generated histories of three nodes and their clients.
 //!
-//! Each node hears of another's writes in the order in which that one made them, at any time.
+//! Each node receives another node's writes in order, at any time.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use hansa_consistency::version::Origin;
 
 const NODES: usize = 3;
 
-/// Failing cases are printed, not written beside the sources.
+/// Failing cases are printed instead of being saved in the source tree.
 fn config() -> ProptestConfig {
     ProptestConfig {
         failure_persistence: None,
@@ -34,7 +34,7 @@ fn actor(node: usize) -> Actor {
 /// A write's position in the whole history.
 type Id = usize;
 
-/// A write: what it merges in, and what its client had seen, directly or through what that had replaced.
+/// A write's change, and the writes that its client had seen, either directly or through the writes that replaced them.
 #[derive(Clone)]
 struct Write {
     change: State,
@@ -67,7 +67,7 @@ impl Node {
     }
 }
 
-/// What a read told a client: its etag, and what it knows since.
+/// The result of a read: its etag, and the writes that the client has now seen.
 type Read = (Bytes, BTreeSet<Id>);
 
 #[derive(Default)]
@@ -90,7 +90,7 @@ impl History {
             .push((if never { Bytes::new() } else { etag }, knows));
     }
 
-    /// Writes at a node with the context of a read, or of none.
+    /// Writes at a node, with or without the context of a read.
     fn write(&mut self, at: usize, read: Option<usize>, deletes: bool) {
         let (etag, knows) = read
             .and_then(|read| self.reads.get(read % self.reads.len().max(1)).cloned())
@@ -127,7 +127,7 @@ impl History {
         true
     }
 
-    /// The values that no other applied write knew.
+    /// The values that no other applied write had seen.
     fn expected(&self, at: usize) -> BTreeSet<Bytes> {
         let applied = &self.nodes[at].applied;
         let known = |id: &Id| applied.iter().any(|it| self.writes[*it].knows.contains(id));
@@ -141,7 +141,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn a_value_is_there_until_somebody_who_had_seen_it_writes(
+    fn a_value_remains_until_a_client_that_has_seen_it_writes(
         steps in vec((0..NODES, 0u8..8, 0usize..20), 0..80),
     ) {
         let mut history = History::default();
@@ -165,7 +165,7 @@ proptest! {
         prop_assert_eq!(history.nodes[0].values(), history.expected(0));
     }
 
-    /// The oracle knows no blind writes: each replaces what its node holds.
+    /// The oracle has no blind writes, so each write replaces all values at its node.
     #[test]
     fn siblings_agree_with_mvreg(steps in vec((0..NODES, 0..=NODES), 0..60)) {
         let mut ours: Vec<Node> = (0..NODES).map(|_| Node::new()).collect();
@@ -193,7 +193,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_no_context(noise in vec(any::<u8>(), 0..64)) {
+    fn parsing_random_bytes_as_a_context_never_panics(noise in vec(any::<u8>(), 0..64)) {
         let _ = Seen::of_etag(&Bytes::from(noise));
     }
 }
@@ -211,7 +211,7 @@ fn seen(state: &State) -> Seen {
 }
 
 #[test]
-fn a_full_row_takes_only_writes_that_leave_less() {
+fn a_full_row_accepts_only_writes_that_replace_siblings() {
     let mut state = State::Siblings(Siblings::default());
     for number in 1..=SIBLINGS_MAX as u64 {
         state = written(&state, number, 1, &Seen::default()).unwrap();
@@ -228,7 +228,7 @@ fn a_full_row_takes_only_writes_that_leave_less() {
 }
 
 #[test]
-fn a_context_of_writes_to_come_hides_none() {
+fn a_context_that_covers_future_writes_is_rejected() {
     let state = written(
         &State::Siblings(Siblings::default()),
         9,

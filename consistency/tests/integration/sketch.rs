@@ -1,4 +1,4 @@
-//! Laws of sketches: whatever the sets, exactly their difference is found, in few symbols, and noise is refused.
+//! Properties of sketches: for any two sets, few symbols reveal exactly their difference, and random bytes are rejected.
 
 #[cfg(test)]
 mod sketches {
@@ -15,7 +15,7 @@ mod sketches {
     };
     use hansa_consistency::sketch::{Difference, Differing, Item, Secret, Symbols, Undecodable};
 
-    /// Failing cases are printed, not written beside the sources.
+    /// Failing cases are printed instead of being saved in the source tree.
     fn config() -> ProptestConfig {
         ProptestConfig {
             failure_persistence: None,
@@ -29,7 +29,7 @@ mod sketches {
         Secret::new(bytes)
     }
 
-    /// The item of a row, by number, in a state.
+    /// The item for a row number in a given state.
     fn item(secret: Secret, row: u32, state: u8) -> Item {
         secret.row(&row.to_be_bytes()).item(&[state])
     }
@@ -40,8 +40,8 @@ mod sketches {
         symbols
     }
 
-    /// Decodes as replicas do: from the kept symbols, then from ever more passes over all items. Gives the symbols that
-    /// it took as well.
+    /// Decodes like a replica: first from the kept symbols, then from further passes over all items. Also returns the number of symbols
+    /// used.
     fn reconcile(
         here: &BTreeSet<Item>,
         there: &BTreeSet<Item>,
@@ -89,7 +89,7 @@ mod sketches {
         }
 
         #[test]
-        fn kept_symbols_are_those_of_what_is_left(
+        fn incrementally_updated_symbols_equal_those_of_the_final_set(
             writes in vec((0u32..40, prop::option::of(any::<u8>())), 0..200),
             range in (0u32..50, 0u32..200),
         ) {
@@ -123,7 +123,7 @@ mod sketches {
         }
 
         #[test]
-        fn any_part_is_the_same_however_it_is_made(
+        fn a_range_of_symbols_is_the_same_whether_sliced_or_built_directly(
             rows in btree_set(any::<u32>(), 0..60),
             (first, length, cut) in (0u32..3000, 1u32..500, 0u32..500),
         ) {
@@ -133,13 +133,13 @@ mod sketches {
             let part = symbols(&items, range.clone());
             prop_assert_eq!(&whole.part(range), &part);
             prop_assert_eq!(Symbols::from_record(&part.to_record()), Ok(part.clone()));
-            // What only one side has is left out of a difference.
+            // A difference omits the symbols that only one side has.
             let shorter = whole.part(first + cut..4000);
             prop_assert_eq!(part.minus(&shorter).range(), (first + cut).min(first + length)..first + length);
         }
 
         #[test]
-        fn items_come_back(seed in any::<u64>(), row in vec(any::<u8>(), 0..40), state in vec(any::<u8>(), 0..40)) {
+        fn items_round_trip_and_depend_on_the_secret(seed in any::<u64>(), row in vec(any::<u8>(), 0..40), state in vec(any::<u8>(), 0..40)) {
             let item = secret(seed).row(&row).item(&state);
             prop_assert_eq!(Item::from_record(&item.to_record()), Ok(item));
             prop_assert_eq!(item.row(), secret(seed).row(&row).item(b"another").row());
@@ -147,7 +147,7 @@ mod sketches {
         }
 
         #[test]
-        fn noise_is_refused_or_found_out(
+        fn damaged_symbols_never_decode_to_a_wrong_difference(
             (here, there) in sets(),
             noise in vec(any::<u8>(), 0..200),
             flips in vec((any::<prop::sample::Index>(), 1u8..), 1..4),
@@ -159,7 +159,7 @@ mod sketches {
                 let at = at.index(record.len());
                 record[at] ^= flip;
             }
-            // What the damage left whole is decoded to the truth, and nothing is decoded to anything else.
+            // If damaged symbols decode at all, the result is correct.
             if let Ok(damaged) = Symbols::from_record(&record.into()) {
                 let ours = symbols(&here, 0..SKETCH_KEPT_SYMBOLS);
                 if let Ok(Some(found)) = Difference::new().receive(&damaged.minus(&ours)) {
@@ -174,7 +174,7 @@ mod sketches {
     }
 
     #[test]
-    fn many_differences_take_few_symbols_whatever_the_sets() {
+    fn the_number_of_symbols_depends_only_on_the_size_of_the_difference() {
         for common in [0, 30_000] {
             let (here, there) = (rows(0..common + 2000), rows(2000..common + 4000));
             let (found, taken) = reconcile(&here, &there).unwrap();
@@ -192,7 +192,7 @@ mod sketches {
     }
 
     #[test]
-    fn symbols_that_do_not_follow_are_refused() {
+    fn symbols_out_of_sequence_are_rejected() {
         let (ours, theirs) = (Symbols::new(0..90), symbols(&rows(0..50), 0..90));
         let mut difference = Difference::new();
         let all = theirs.minus(&ours);
@@ -208,10 +208,10 @@ mod sketches {
         assert_eq!(found.there.len(), 50);
     }
 
-    /// The symbols with those bits of the first sum turned over.
+    /// Flips these bits in the first symbol's sum.
     fn damaged(symbols: &Symbols, bits: &[u8]) -> Symbols {
         let mut record = symbols.to_record().to_vec();
-        // Behind the format, the first index, the length and the total.
+        // The symbols follow the format, the first index, the length and the total.
         let behind = record.len() - symbols.range().len() * 17;
         for (byte, bits) in record[behind..].iter_mut().zip(bits) {
             *byte ^= bits;
@@ -220,8 +220,8 @@ mod sketches {
     }
 
     #[test]
-    fn an_item_that_comes_and_goes_for_ever_is_damage() {
-        // The first symbol, in which every item is, has nothing; a later one has an item.
+    fn an_endless_decoding_cycle_is_reported_as_damage() {
+        // The first symbol, which contains every item, is empty, but a later symbol has an item.
         let one = symbols(&rows(0..1), 0..3);
         let record = one.part(0..1).to_record();
         let without = damaged(&one, &record[record.len() - 17..]);
@@ -230,7 +230,7 @@ mod sketches {
     }
 
     #[test]
-    fn a_sum_that_never_fits_has_an_end() {
+    fn decoding_a_damaged_sum_stops_at_the_symbol_limit() {
         let whole = symbols(&rows(0..50), 0..SKETCH_SYMBOLS_MAX);
         let mut difference = Difference::new();
         let mut decoded = difference.receive(&damaged(&whole.part(0..100), &[1]));
@@ -242,7 +242,7 @@ mod sketches {
     }
 
     #[test]
-    fn messages_hold_what_is_allowed() {
+    fn symbols_are_split_into_messages_within_the_size_limit() {
         let whole = symbols(&rows(0..9), 0..SKETCH_SYMBOLS_MAX);
         assert!(Symbols::from_record(&whole.to_record()).is_err());
         let mut next = 0;

@@ -15,7 +15,7 @@ use super::support::cluster::Cluster;
 
 const REGISTERS: KeyspaceId = KeyspaceId(0);
 
-/// A cluster: regions, nodes in each, and the round trip of each region to its nearest quorum, milliseconds.
+/// A cluster's number of regions, its nodes per region, and each region's round trip to its nearest quorum in milliseconds.
 type Shape = (u8, u16, &'static [u64]);
 
 const THREE: Shape = (3, 1, &[90, 90, 150]);
@@ -27,7 +27,7 @@ struct Client {
     node: NodeId,
     region: usize,
     open: Option<(OpId, Duration)>,
-    /// When it began, how long it took, and how.
+    /// The start time, duration and path of each completed write.
     done: Vec<(Duration, Duration, Option<Path>)>,
     failed: Vec<String>,
 }
@@ -50,15 +50,15 @@ impl Client {
 
 /// Which keys are written.
 enum Keys {
-    /// One, by all.
+    /// All clients write the same key.
     One,
-    /// One by each region.
+    /// Each region has its own key.
     OfRegions,
-    /// One by each client.
+    /// Each client has its own key.
     OfClients,
 }
 
-/// Clients that ask again when they were answered.
+/// Closed-loop clients: each sends its next request after the previous reply.
 struct Load {
     cluster: Cluster,
     clients: Vec<Client>,
@@ -68,7 +68,7 @@ struct Load {
 }
 
 impl Load {
-    /// So many clients in each region, spread over its nodes, and values of so many bytes.
+    /// Creates `clients` clients per region, spread over its nodes, that write values of `bytes` bytes.
     fn new((regions, nodes, _): Shape, clients: u16, bytes: usize) -> Load {
         let client = |region: u16, number: u16| Client {
             node: NodeId(region * nodes + number % nodes),
@@ -97,7 +97,7 @@ impl Load {
                     .chance
                     .wrapping_mul(6_364_136_223_846_793_005)
                     .wrapping_add(1);
-                // Some think for a moment, so that no two runs of ballots keep step.
+                // Clients pause at random, so that competing ballots do not fall into lockstep.
                 if client.open.is_none() && asks(client.region) && self.chance >> 60 == 0 {
                     let key = match self.keys {
                         Keys::One => 0,
@@ -119,7 +119,7 @@ impl Load {
         }
     }
 
-    /// What a region's writes took, shortest first, once nothing failed.
+    /// The sorted latencies of a region's writes. Panics if any write failed.
     fn took(&self, region: usize) -> Vec<Duration> {
         let own = || self.clients.iter().filter(|it| it.region == region);
         let failed: Vec<&String> = own().flat_map(|it| &it.failed).collect();
@@ -142,7 +142,7 @@ impl Load {
 }
 
 #[test]
-fn every_region_gets_its_turn() {
+fn no_region_starves_on_a_contended_key() {
     for (shape, clients, bytes) in [
         (THREE, 1, 9),
         (THREE, 4, 9),
@@ -155,7 +155,7 @@ fn every_region_gets_its_turn() {
         (THREE_OF_THREE, 1, 9),
         (THREE_OF_THREE, 6, 9),
         (THREE_OF_THREE, 30, 9),
-        // Owners were given up before their turn, and duelled with who went on without them.
+        // Covers proposers that time out on the combining node before its turn, and then compete with it.
         (FIVE_OF_THREE, 9, 9),
     ] {
         let mut load = Load::new(shape, clients, bytes);
@@ -166,7 +166,7 @@ fn every_region_gets_its_turn() {
             let (p50, longest) = (took[took.len() / 2], took[took.len() - 1]);
             let what = format!("{shape:?}, {clients} clients, {bytes} bytes, region {region}");
             assert!(p50 <= Duration::from_millis(3 * nearest), "{what}: {p50:?}");
-            // With more coordinators it takes longer until one of them proposes for all.
+            // With more coordinators, it takes longer until one of them combines all writes.
             let bar = match shape {
                 THREE => 1000,
                 FIVE_OF_THREE => 2000,
@@ -197,15 +197,15 @@ fn writers_of_one_region_are_back_at_one_round_trip_when_the_others_stop() {
 }
 
 #[test]
-fn who_wrote_a_key_last_writes_it_again_in_one_round_trip() {
-    // Its first write is delegated, if that can be done.
+fn the_last_writer_of_a_key_writes_it_again_in_one_round_trip() {
+    // The first write is delegated where possible.
     for (shape, bytes, prepared) in [(FIVE, 9, 1), (THREE_OF_THREE, 9, 0), (THREE, 300_000, 1)] {
         let mut load = Load::new(shape, 1, bytes);
         load.keys = Keys::OfRegions;
         load.run(Duration::from_secs(10), |_| true);
         for (region, nearest) in shape.2.iter().enumerate() {
             let took = load.took(region);
-            // A step of the loop, and the region's other nodes: on the way of a delegated group, too.
+            // Allow for one loop step and for hops within the region, including those of a delegated batch.
             let bar = Duration::from_millis(nearest + 5);
             let slower = took.iter().filter(|took| **took > bar).count();
             assert_eq!(slower, prepared, "{shape:?}, region {region}");
@@ -216,7 +216,7 @@ fn who_wrote_a_key_last_writes_it_again_in_one_round_trip() {
 }
 
 #[test]
-fn who_did_not_write_a_key_last_takes_one_round_trip_too() {
+fn a_new_writer_of_a_key_also_takes_one_round_trip() {
     for shape in [THREE, THREE_OF_THREE] {
         let mut load = Load::new(shape, 1, 9);
         for turn in 0..30 {
@@ -231,9 +231,9 @@ fn who_did_not_write_a_key_last_takes_one_round_trip_too() {
     }
 }
 
-/// What the slowest of a hundred writes wait for where clients draw keys by chance, and the others do not.
+/// With randomly chosen keys, this wait explains the 99th percentile of write latency.
 #[test]
-fn a_write_takes_one_round_trip_and_waits_at_most_for_one_before_it_at_its_node() {
+fn a_write_takes_one_round_trip_and_waits_for_at_most_one_earlier_write_at_its_node() {
     let mut load = Load::new(THREE, 8, 9);
     load.keys = Keys::OfClients;
     load.run(Duration::from_secs(10), |_| true);

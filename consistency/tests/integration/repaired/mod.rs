@@ -52,7 +52,8 @@ fn record(number: u32, at: u64) -> Bytes {
     record.to_record()
 }
 
-/// Two replicas with these rows, of which the first ones differ: a third each is only here, only there, and there newer.
+/// Two replicas with these rows, of which the first `differing` differ. A third of those exist only at the leader, a third only at the
+/// other replica, and a third are newer at the other replica.
 fn cluster(rows: Range<u32>, differing: u32) -> Cluster {
     let mut cluster = Cluster::new(Rules::default(), 2, 1);
     for (at, number) in (0..).zip(rows) {
@@ -67,7 +68,7 @@ fn cluster(rows: Range<u32>, differing: u32) -> Cluster {
     cluster
 }
 
-/// Compares everything and makes it equal; what the leader says of that.
+/// Runs a full repair, and returns the leader's progress report.
 fn repaired(cluster: &mut Cluster) -> PairProgress {
     cluster.feed(LEADER, Event::Repair { mend: true });
     for _ in 0..600 {
@@ -87,26 +88,26 @@ fn are_equal(cluster: &Cluster) -> bool {
     view(LEADER) == view(OTHER)
 }
 
-/// What it took to know which of 1500 rows differ: without the rows, and without the word that asks for some of them.
+/// The bytes needed to find which of 1500 rows differ, excluding the rows themselves and the hashes that request them.
 fn bytes_to_find(first: u32, differing: u32) -> u64 {
     let mut cluster = cluster(first..first + 1500, differing);
     let pair = repaired(&mut cluster);
     assert_eq!(pair.differing, differing.into());
     assert!(are_equal(&cluster), "{differing} differ still");
-    // As it is sent, without the format that stands before a whole message.
+    // The size as sent, without the format byte that precedes a whole message.
     let sent = (row(0), (Hlc::ZERO, record(0, 1))).to_record();
     let row = sent.len() as u64 - 1;
     let asked = 5;
-    // A row that both have goes both ways.
+    // A row that both replicas have is sent in both directions.
     let exchanged = |at| [asked + row, row, asked + 2 * row][at as usize % 3];
     pair.bytes - (0..differing).map(exchanged).sum::<u64>()
 }
 
 #[test]
-fn finding_rows_that_differ_costs_what_they_are_and_not_what_there_is() {
+fn the_cost_of_a_comparison_is_proportional_to_the_differing_rows() {
     assert!(bytes_to_find(0, 0) <= 450);
-    // Of ten rows, some more symbols are asked for two times in five: a few sets would not tell the median.
-    // The goal is 40 from 100 rows up, which is missed by a few in a hundred.
+    // With ten differing rows, two in five comparisons need more symbols, so the median needs many samples. The goal is 40 bytes per row
+    // from 100 rows up, which is missed by a few percent.
     for (differing, bar) in [(10, 48), (100, 48), (1000, 48)] {
         let mut costs: Vec<u64> = (0..25)
             .map(|set| bytes_to_find(set * 10_000, differing))
@@ -120,7 +121,7 @@ fn finding_rows_that_differ_costs_what_they_are_and_not_what_there_is() {
 }
 
 #[test]
-fn where_too_many_rows_differ_all_are_exchanged() {
+fn all_rows_are_exchanged_when_too_many_differ() {
     let mut cluster = cluster(0..7000, 7000);
     let pair = repaired(&mut cluster);
     assert!(are_equal(&cluster));

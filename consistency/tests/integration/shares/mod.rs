@@ -17,12 +17,12 @@ enum Asked {
     Write(i64),
 }
 
-/// What writes did together.
+/// The sum of a set of writes.
 #[derive(Default)]
 struct Sum {
-    /// Surely.
+    /// The writes that definitely took effect.
     done: i64,
-    /// At most, those included whose outcome nobody knows.
+    /// An upper bound, which includes writes with an unknown outcome.
     most: i64,
 }
 
@@ -48,7 +48,7 @@ impl Shop {
     fn write(&mut self, node: NodeId, level: Level, by: i64) {
         let command = Command::Increment(self.row.clone(), by);
         self.story.ask(node, level, command, Asked::Write(by));
-        // Until it is answered, and if it never is.
+        // The write counts as possibly applied until it gets a reply.
         let sum = if by > 0 {
             &mut self.added
         } else {
@@ -98,7 +98,7 @@ impl Shop {
         }
     }
 
-    /// What every node says is left in the end.
+    /// The final total at every node.
     fn end(&mut self) -> Vec<i64> {
         let outcomes = self.story.end();
         self.take(outcomes);
@@ -155,14 +155,14 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn nobody_takes_what_is_not_there((several, steps) in stories()) {
+    fn clients_never_spend_more_than_was_added((several, steps) in stories()) {
         judge(Rules::default(), several, steps)?;
     }
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_node_that_takes_what_others_hold_is_noticed() {
+fn a_node_that_spends_the_shares_of_others_is_detected() {
     use hansa_consistency::mutants::Mutant;
     let error = super::story::first_wrong(Mutant::TakesForeignShares, &stories(), judge);
     assert!(error.contains("were taken"), "{error}");

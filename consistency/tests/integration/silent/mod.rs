@@ -11,7 +11,7 @@ use hansa_consistency::request::{Command, Level, Path, Receipt, Request};
 
 use super::support::cluster::Cluster;
 
-/// How long a strong request at a node takes, and its receipt.
+/// Runs a strong request at a node, and returns its latency and receipt.
 fn ask(cluster: &mut Cluster, node: NodeId, command: Command) -> (Duration, Receipt) {
     let asked = cluster.now;
     let request = Request::new(command, Level::Strong, asked + Duration::from_secs(5));
@@ -21,11 +21,11 @@ fn ask(cluster: &mut Cluster, node: NodeId, command: Command) -> (Duration, Rece
     (at - asked, result.expect("no refusal").receipt)
 }
 
-/// Of each region: the nearest other one, and the round trip to a majority without it, milliseconds.
+/// For each region: the nearest other region, and the round trip in milliseconds to a majority without that region.
 type Detour = [(u16, u64)];
 
 #[test]
-fn a_read_goes_round_a_silent_region_without_waiting_for_it() {
+fn a_strong_read_does_not_wait_for_an_unresponsive_region() {
     let three: &Detour = &[(1, 150), (0, 220), (0, 220)];
     let five: &Detour = &[(3, 90), (4, 140), (3, 210), (0, 130), (1, 130)];
     for (regions, nodes, detours) in [(3, 1, three), (3, 3, three), (5, 1, five)] {
@@ -33,7 +33,7 @@ fn a_read_goes_round_a_silent_region_without_waiting_for_it() {
         for (region, (nearest, detour)) in (0..).zip(detours) {
             let mut cluster = Cluster::new(Rules::default(), regions, nodes);
             let node = NodeId(region * nodes);
-            // The last write was made in the region that goes silent: only its votes are newer.
+            // The last write is made in the region that stops responding, so only its votes are newer.
             let writer = NodeId(nearest * nodes);
             let put = Command::Put(row.clone(), vec![7].into());
             ask(&mut cluster, writer, put);

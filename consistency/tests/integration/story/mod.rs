@@ -10,10 +10,10 @@ use proptest::prelude::*;
 
 use super::support::cluster::Cluster;
 
-/// What happens: (node, what, number).
+/// The steps of a story, as (node, action, number).
 pub(super) type Steps = Vec<(usize, u8, usize)>;
 
-/// How many stories a test plays. Failing ones are printed, not written beside the sources.
+/// Sets the number of stories per test. Failing stories are printed instead of being saved in the source tree.
 pub(super) fn config() -> ProptestConfig {
     ProptestConfig {
         cases: 24,
@@ -22,7 +22,7 @@ pub(super) fn config() -> ProptestConfig {
     }
 }
 
-/// What is wrong in the first story that shows that a rule is broken.
+/// The failure message of the first story that detects a mutant.
 #[cfg(feature = "mutants")]
 pub(super) fn first_wrong(
     mutant: hansa_consistency::mutants::Mutant,
@@ -40,10 +40,10 @@ pub(super) fn first_wrong(
     judged.expect_err("it goes on without the rule").to_string()
 }
 
-/// What a request was answered.
+/// The result of a request.
 pub(super) type Outcome = Result<Reply, Refusal>;
 
-/// A cluster of three regions to which things happen. `A` is what a test remembers of each request.
+/// A cluster of three regions with fault injection. `A` is the data that a test keeps for each request.
 pub(super) struct Story<A> {
     pub(super) nodes: Vec<NodeId>,
     cluster: Cluster,
@@ -51,14 +51,14 @@ pub(super) struct Story<A> {
     down: BTreeSet<NodeId>,
 }
 
-/// Something that happens to a node.
+/// A fault at a node, or the end of faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
-    /// It loses its connection to another one.
+    /// The node loses its connection to another node.
     Disconnected(NodeId),
-    /// All connections stand again.
+    /// All connections are restored.
     Healed,
-    /// It crashes; if one is down, all are started.
+    /// The node crashes. If a node is already down, all nodes are started instead.
     CrashedOrStarted,
 }
 
@@ -73,7 +73,7 @@ impl<A> Story<A> {
         }
     }
 
-    /// Asks a node, if it is up.
+    /// Sends a request to a node, if it is up.
     pub(super) fn ask(&mut self, node: NodeId, level: Level, command: Command, asked: A) {
         if self.down.contains(&node) {
             return;
@@ -83,7 +83,7 @@ impl<A> Story<A> {
         self.open.insert(id, asked);
     }
 
-    /// Moves time on; what was answered meanwhile.
+    /// Advances time, and returns the outcomes that arrived meanwhile.
     pub(super) fn run(&mut self, time: Duration) -> Vec<(A, Outcome)> {
         self.cluster.run_until(self.cluster.now + time);
         let outcomes = std::mem::take(&mut self.cluster.outcomes).into_iter();
@@ -110,7 +110,7 @@ impl<A> Story<A> {
         }
     }
 
-    /// Everything is well again, for long enough to be the same everywhere; what was answered meanwhile.
+    /// Ends all faults and waits until the replicas converge. Returns the outcomes that arrived meanwhile.
     pub(super) fn end(&mut self) -> Vec<(A, Outcome)> {
         self.start_all();
         self.cluster.heal();
@@ -118,7 +118,7 @@ impl<A> Story<A> {
     }
 }
 
-/// Whether a write took effect; `None` where nobody knows.
+/// Whether a write took effect. `None` if the outcome is unknown.
 pub(super) fn applied(result: &Outcome) -> Option<bool> {
     match result {
         Ok(_) => Some(true),

@@ -34,9 +34,9 @@ pub(crate) struct Machine {
     /// `None` while it is down.
     pub(crate) replica: Option<Replica>,
     pub(crate) disk: Disk,
-    /// A copy of the disk and of the number of the newest start, taken earlier.
+    /// An earlier copy of the disk, with the start number at that time.
     copy: Option<(Disk, u64)>,
-    /// How far its wall clock is off.
+    /// The offset of the node's wall clock.
     pub(crate) skew_ms: i64,
     /// Whether syncs wait for a command.
     pub(crate) frozen: bool,
@@ -48,14 +48,14 @@ pub(crate) struct Machine {
     lost: bool,
     wake: Option<Duration>,
     waiting: Vec<Effect>,
-    /// It has to begin anew.
+    /// The eviction for which the node must replace its store.
     outdated: Option<Eviction>,
-    /// What it had stored before, oldest first, and since when others do not know it. Several when it was evicted again before
-    /// anything was merged in.
+    /// The stores that were set aside, oldest first, each with the time after which other regions lack its writes. There are several if the
+    /// node was evicted again before a merge.
     aside: Vec<(Disk, Hlc)>,
-    /// The newest eviction after which that was done.
+    /// The newest eviction for which a store was set aside.
     renewed: Hlc,
-    /// When that is merged in.
+    /// When the late writes from those stores are merged.
     merge_at: Option<Duration>,
 }
 
@@ -92,12 +92,12 @@ impl Machine {
         disk.get(Family::Data, row.as_bytes()).expect("whole")
     }
 
-    /// Puts the store of the copy back beside the present identity file.
+    /// Restores the store from the copy, and keeps the current identity file.
     pub(crate) fn rewind(&mut self) {
         (self.disk, _) = self.copy.take().expect("a copy was taken");
     }
 
-    /// Puts the whole copy back.
+    /// Restores the whole copy.
     pub(crate) fn restore(&mut self) {
         (self.disk, self.start) = self.copy.take().expect("a copy was taken");
     }
@@ -106,19 +106,19 @@ impl Machine {
 /// The outcome of a request and when it came.
 pub(crate) type Outcome = (Duration, Result<Reply, Refusal>);
 
-/// Everything.
+/// The nodes, the network and the virtual clock.
 pub(crate) struct Cluster {
     pub(crate) topology: Arc<Topology>,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
-    /// Nodes that the files do not have, each with the configuration that it starts with.
+    /// The nodes that are not in the topology file, each with its initial configuration.
     pub(crate) joined: BTreeMap<NodeId, Arc<Configuration>>,
     pub(crate) post: Post,
     pub(crate) now: Duration,
     pub(crate) outcomes: BTreeMap<OpId, Outcome>,
     pub(crate) notes: BTreeMap<Note, u32>,
-    /// Pairs whose connection is broken, and known to be.
+    /// The pairs of nodes whose connection is down, as both nodes know.
     down: BTreeSet<(NodeId, NodeId)>,
-    /// What nodes hear at a start of the format that all read.
+    /// The format that all nodes can read, as reported to each node at startup.
     format: u8,
     next_op: u64,
     pub(crate) rules: Rules,
@@ -130,10 +130,10 @@ pub(crate) struct Cluster {
 /// The format that all nodes of a cluster read unless a script says otherwise.
 pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_3;
 
-/// How long a node votes before what is in its outdated store is merged in.
+/// How long a node votes before the late writes from its outdated store are merged.
 const MERGED_AFTER: Duration = Duration::from_secs(3);
 
-/// One way between two regions, microseconds.
+/// One-way latencies between regions, in microseconds.
 const LATENCY_US: [[u64; 5]; 5] = [
     [500, 45_000, 75_000, 30_000, 38_000],
     [45_000, 500, 110_000, 70_000, 12_000],
@@ -180,7 +180,7 @@ pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
 }
 
 impl Cluster {
-    /// A cluster of up to five regions whose nodes have started, met and may vote.
+    /// A cluster of up to five regions whose nodes have started and are voting.
     pub(crate) fn new(rules: Rules, regions: u8, nodes_per_region: u16) -> Cluster {
         Cluster::keeping(
             Retention::default(),
@@ -189,12 +189,12 @@ impl Cluster {
         )
     }
 
-    /// The same, whose logs keep so much.
+    /// Like `new`, with this log retention and topology.
     pub(crate) fn keeping(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
         Cluster::in_format(FORMAT, retention, rules, topology)
     }
 
-    /// The same, of nodes that read no later format than this.
+    /// Like `keeping`, with nodes that read no format later than `format`.
     pub(crate) fn in_format(
         format: u8,
         retention: Retention,
@@ -249,7 +249,7 @@ impl Cluster {
         Duration::from_micros(LATENCY_US[region(from)][region(to)])
     }
 
-    /// Starts a node on what its disk holds, and connects it.
+    /// Starts a node from its disk, and connects it.
     pub(crate) fn start(&mut self, node: NodeId) {
         let now = self.now_at(node);
         let joined = self.joined.get(&node).cloned();
@@ -297,7 +297,7 @@ impl Cluster {
         self.machines.insert(node, machine);
     }
 
-    /// The last node is upgraded, and all hear of it.
+    /// Reports to all nodes that the last node has been upgraded.
     pub(crate) fn upgrade(&mut self) {
         self.format = FORMAT;
         for node in self.machines.keys().copied().collect::<Vec<_>>() {
@@ -311,7 +311,7 @@ impl Cluster {
         up.map(|(n, _)| *n).filter(connected).collect()
     }
 
-    /// Ends a node's process: what was not synced is lost, its connections break.
+    /// Ends a node's process. Unsynced writes are lost, and its connections break.
     pub(crate) fn crash(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         machine.replica = None;
@@ -325,7 +325,7 @@ impl Cluster {
         }
     }
 
-    /// Takes a stopped node's disk away.
+    /// Destroys a stopped node's disk.
     pub(crate) fn destroy_disk(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         machine.disk = Disk::default();
@@ -343,7 +343,7 @@ impl Cluster {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         let records = outliving(&machine.disk, node, &eviction).expect("the disk is whole");
         let old = std::mem::take(&mut machine.disk);
-        // Put aside once: a store that is put back from a copy is not looked at again.
+        // A store is set aside only once. A copy of it that is restored later is not merged again.
         if machine.renewed < eviction.at {
             machine.renewed = eviction.at;
             machine.aside.push((old, eviction.known));
@@ -361,7 +361,7 @@ impl Cluster {
         self.start(node);
     }
 
-    /// What clients wrote while the region was evicted goes in again once the node votes.
+    /// Merges the late writes from the outdated stores, once the node votes.
     fn merge_aside(&mut self, node: NodeId) {
         if self.machines[&node].aside.is_empty() {
             return;
@@ -391,7 +391,7 @@ impl Cluster {
         self.feed(node, Event::LateMerged);
     }
 
-    /// Breaks the connection of two nodes; both know.
+    /// Breaks the connection between two nodes, and notifies both.
     pub(crate) fn disconnect(&mut self, a: NodeId, b: NodeId) {
         if a != b && self.down.insert(pair(a, b)) {
             self.post.cuts.extend([(a, b), (b, a)]);
@@ -400,7 +400,7 @@ impl Cluster {
         }
     }
 
-    /// Tells both ends of a link, if both have joined.
+    /// Notifies both ends of a link, if both have joined.
     fn tell_ends(&mut self, a: NodeId, b: NodeId, event: fn(NodeId) -> Event) {
         if self.machines.contains_key(&a) && self.machines.contains_key(&b) {
             self.feed(a, event(b));
@@ -408,7 +408,7 @@ impl Cluster {
         }
     }
 
-    /// Mends everything between the nodes.
+    /// Removes all cuts and restores all connections.
     pub(crate) fn heal(&mut self) {
         self.post.cuts.clear();
         for (a, b) in std::mem::take(&mut self.down) {
@@ -416,7 +416,7 @@ impl Cluster {
         }
     }
 
-    /// Makes what a frozen node wrote durable, and lets what waited for that leave.
+    /// Syncs a frozen node's disk, and releases the effects that waited for the sync.
     pub(crate) fn sync(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         machine.disk.sync();
@@ -427,7 +427,7 @@ impl Cluster {
         self.run_until(self.now);
     }
 
-    /// Hands a request to a node.
+    /// Sends a request to a node.
     pub(crate) fn ask(&mut self, node: NodeId, request: Request) -> OpId {
         self.next_op += 1;
         let id = OpId(self.next_op);
@@ -436,7 +436,7 @@ impl Cluster {
         id
     }
 
-    /// Feeds one event and carries out what follows.
+    /// Feeds one event to a node, and executes the resulting effects.
     pub(crate) fn feed(&mut self, node: NodeId, event: Event) {
         let now = self.now_at(node);
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
@@ -491,7 +491,7 @@ impl Cluster {
         }
     }
 
-    /// Moves time on, with everything that happens until then.
+    /// Advances time to `end`, and processes all events until then.
     pub(crate) fn run_until(&mut self, end: Duration) {
         while self.next_happening().is_some_and(|at| at <= end) {
             self.one_happening();
@@ -499,7 +499,7 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Moves time on until a request is answered, or to `end`.
+    /// Advances time until a request has its outcome, or until `end`.
     pub(crate) fn run_until_answered(&mut self, id: OpId, end: Duration) {
         while !self.outcomes.contains_key(&id) && self.next_happening().is_some_and(|at| at <= end)
         {
@@ -532,7 +532,7 @@ impl Cluster {
     }
 }
 
-/// What a region wrote into an outdated store and others do not know.
+/// The rows in an outdated store that have writes of its region that other regions may lack.
 fn late_rows((disk, known): &(Disk, Hlc), region: RegionId) -> Vec<(Row, State)> {
     let mut late = Vec::new();
     let read = disk.scan(Family::Data, &[], None, &mut |key, record| {

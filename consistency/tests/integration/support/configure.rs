@@ -1,25 +1,25 @@
-//! The commands of a script about the configuration.
+//! The script commands for the configuration.
 //!
 //! ```text
-//! cluster keyspaces=1                  the nodes' files have only the first keyspace
-//! propose NODE WORD keyspaces=N        the next version, described by a word, with so many keyspaces; as many as now when not named
-//! propose .. keyspaces=N homes=N       ... of which the new ones lie in the first regions only
-//! propose NODE WORD purge=N            ... in which the keyspace of that number lies nowhere
-//! levels NODE                          the next version has other default levels; a first one leaves the topology to the files
-//! configurations                       the version and word that each node knows
-//! found NODE,NODE.. shards=N           after `cluster nodes=N`: start over with these nodes alone, and one replica in each region
-//! move NODE NODE,NODE.. lose=NODE      the first one proposes that these are the nodes, and gives that one up
-//! found .. replicas=N, move .. replicas=N      so many replicas in each region instead
-//! found .. keyspaces=N                 with the first ones only
-//! found .. homes=N, move .. homes=N   only the first regions hold `registers`
-//! found .. read_only=REGION,.., move ..        these regions are read-only for all keyspaces
-//! move .. rate=N                       each node copies so many bytes a second
-//! move .. zones=NODE+NODE,NODE..       the nodes of one region are in these zones
-//! join NODE                            a new node starts with the newest configuration that anybody knows
-//! join NODE incarnation=N              ... under this incarnation, as a node does that reuses the number of a removed node
-//! until NODE STAGE                     time passes until the node knows this stage, `none` at the end; for 30 s at most
-//! stages                               the stage that each node knows; `*` where it waits for others
-//! absences NODE                        whom the stage does without, and who has missed some, as that node knows
+//! cluster keyspaces=1                      the topology files have only the first keyspace
+//! propose NODE WORD keyspaces=N            proposes a version described by WORD, with N keyspaces; by default as many as now
+//! propose .. keyspaces=N homes=N           places the new keyspaces in the first regions only
+//! propose NODE WORD purge=N                purges the keyspace with that number
+//! levels NODE                              proposes other default levels; as a first version, it leaves the topology to the files
+//! configurations                           prints the version and description that each node knows
+//! found NODE,NODE.. shards=N               after `cluster nodes=N`: starts a new cluster of these nodes, with one replica per region
+//! move NODE NODE,NODE.. lose=NODE          the first node proposes a topology of the listed nodes; `lose` force-removes a node
+//! found .. replicas=N, move .. replicas=N  the number of replicas in each region
+//! found .. keyspaces=N                     only the first N keyspaces
+//! found .. homes=N, move .. homes=N        only the first N regions hold `registers`
+//! found .. read_only=REGION,.., move ..    these regions are read-only for all keyspaces
+//! move .. rate=N                           each node copies N bytes per second
+//! move .. zones=NODE+NODE,NODE..           assigns the nodes of one region to these zones
+//! join NODE                                starts a new node with the newest configuration that any node knows
+//! join NODE incarnation=N                  sets its incarnation, for a node that reuses the number of a removed node
+//! until NODE STAGE                         waits up to 30 s until the node knows this stage; `none` is the end of the move
+//! stages                                   prints the stage that each node knows, with `*` if the stage still waits for nodes
+//! absences NODE                            prints the absent nodes and those that missed a stage, as known to that node
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,10 +36,10 @@ use hansa_consistency::topology::Topology;
 use super::cluster::{Cluster, topology};
 use super::words::{self, ClusterSize, Words};
 
-/// For so long a node tries to have a proposal decided.
+/// How long a node tries to get a proposal decided.
 const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
-/// Runs one of them in a cluster of so many regions, and nodes in each.
+/// Runs one of these commands.
 pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -> Vec<String> {
     words.allow(&[
         "keyspaces",

@@ -1,4 +1,4 @@
-//! A disk in memory that may hold writes back until it is synced.
+//! An in-memory disk on which writes stay pending until a sync.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,14 +18,14 @@ pub(crate) struct Disk {
     durable: BTreeMap<Key, Bytes>,
     pending: BTreeMap<Key, Option<Bytes>>,
     used_pending: Cell<bool>,
-    /// Records whose checksum does not hold, until they are written again.
+    /// Records whose checksum fails until they are written again.
     damaged: BTreeSet<Key>,
     /// The total size of the values that were written.
     pub(crate) written_bytes: usize,
 }
 
 impl Disk {
-    /// Takes a batch in: readers see it, a crash loses it until [`Disk::sync`].
+    /// Writes a batch. Readers see it immediately, but a crash loses it until [`Disk::sync`].
     pub(crate) fn write(&mut self, writes: Vec<Write>) {
         for write in writes {
             self.written_bytes += write.value.as_ref().map_or(0, Bytes::len);
@@ -44,7 +44,7 @@ impl Disk {
         }
     }
 
-    /// A row is another one than was written, or gone, and nobody is told.
+    /// Silently replaces or removes a stored row.
     pub(crate) fn alter_row(&mut self, row: &Row, record: Option<Bytes>) {
         let key = (Family::Data, row.as_bytes().clone());
         match record {
@@ -53,7 +53,7 @@ impl Disk {
         };
     }
 
-    /// A row's checksum does not hold any more.
+    /// Makes the checksum of a row fail.
     pub(crate) fn damage_row(&mut self, row: &Row) {
         self.damaged.insert((Family::Data, row.as_bytes().clone()));
     }
@@ -74,14 +74,14 @@ impl Disk {
         }
     }
 
-    /// Nobody reads a log's entries up to this one any more.
+    /// Deletes a log's entries up to `upto`.
     pub(crate) fn drop_entries(&mut self, shard: ShardId, origin: Origin, upto: Seq) {
         let name = |seq| (Family::Log, layout::entry(shard, origin, seq));
         self.durable
             .retain(|key, _| *key < name(0) || *key > name(upto));
     }
 
-    /// A crash: what was not synced is gone.
+    /// Discards unsynced writes, as a crash does.
     pub(crate) fn lose_pending(&mut self) {
         self.pending.clear();
     }
@@ -91,7 +91,7 @@ impl Disk {
         !self.pending.is_empty()
     }
 
-    /// Whether a read used something pending since this was asked last.
+    /// Whether a read has used a pending write since the last call.
     pub(crate) fn take_used_pending(&self) -> bool {
         self.used_pending.replace(false)
     }

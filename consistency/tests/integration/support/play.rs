@@ -1,61 +1,63 @@
-//! The commands of a script; those about the configuration are in `configure.rs`.
+//! The script commands. Those for the configuration are in `configure.rs`.
 //!
 //! ```text
-//! cluster nodes=3                      start over with three nodes per region (a1 .. c3); one is the default
-//! cluster homes=2                      only the first two regions hold `registers`
-//! cluster keep=4                       logs keep four entries for who lacks them; snapshots go row by row
-//! cluster bytes=900 age=1m             logs keep so many bytes, for so long
-//! cluster deleted=1s                   deletions are forgotten after that long
-//! cluster ttl=10s                      `counters`, `sets` and `maps` have this time to live
-//! cluster keep=4 page=90                ... in pages of about so many bytes
-//! cluster history=60m history_bytes=400  changes can be read for so long, and take so much
-//! cluster regions=5                    start over with five regions (a .. e); three are the default
-//! cluster format=1, upgrade            some node reads only that format; the last one is upgraded
-//! NODE get|delete KEY                  a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
-//!                                      incr KEY N, add|remove|contains KEY ELEMENT, members KEY
-//!                                      KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
-//!                                      KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
-//! NODE rows KEY                        all rows of a partition key
-//! NODE atomic KEY : put KEY VALUE : ...  several changes at once, the partition key first
-//! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...  registers of a bundle; also: absent SORT, delete SORT, version NAME
-//!      level=LEVEL                     eventual when not named
-//!      session=S                       carries S's token and takes over the reply's
-//!      id=SESSION.SEQ retry=NODE       names the request; says that it repeats one NODE took (NODE:LEVEL
-//!                                      when that was at another level)
-//!                                      (id=SESSION.SEQ+TIME: issued that much after any clock seen)
-//!      ack=K within=TIME               ack_regions; the deadline (5 s when not named)
-//!      ttl=TIME                        how long what is written lives; a read says `ends` of what does not live for ever
-//!      etag=NAME                       keeps the reply's etag, for `cas KEY etag:NAME VALUE`
-//!      field=TYPE:NAME                 maps: the field; a flag has `on KEY` and `off KEY`
-//!      seen=NAME                       siblings: put and delete replace what the read with that etag showed
-//!      &LABEL                          does not wait: the outcome appears when it comes
-//! save NODE KEY                        keeps the row as a backup does, also over `cluster`; sets: KEY ELEMENT
-//! NODE merge                           merges it in; of=NAME: as a row of the cluster of that name
-//! tick TIME                            time passes
-//! cut A>B, cut A-B                     messages are lost, one way or both; nobody is told
-//! down A-B, isolate NODE, heal         connections break (both ends know); everything is mended
-//! hold KINDS A>B                       keeps messages back from now on; `*` is any node, `any` any kind
-//! held, deliver, drop KINDS A>B        what is kept back; lets it arrive now; loses it
-//! repeat KINDS A>B                     lets it arrive now and keeps it too
-//! release                              keeps nothing back any more
-//! freeze NODE, sync NODE               syncs of the disk wait; happen
-//! crash NODE, start NODE               the process ends, losing what was not synced; starts again
-//! destroy NODE                         takes the stopped node's disk away
-//! copy NODE, rewind NODE               copies the disk; puts the store of the copy back
-//! restore NODE                         puts the whole copy back, the identity file too
-//! clock NODE +TIME, clock NODE -TIME   sets how far the wall clock is off
-//! evict NODE REGION                    an operator gives a region up, at a node of another one
-//! epoch NODE KEY N                     the control plane's word: adopt this shard epoch
-//! lose NODE KEY, damage NODE KEY       the row is gone from the disk and nobody is told; can not be read any more
-//! revert NODE KEY                      the row is what it was in the copy of the disk
-//! repair NODE, compare NODE            all rows are compared with every peer's and mended; compared alone
-//! repairs NODE                         what came of it, by peer
-//! show NODE KEY                        the row of the eventual view as stored; sets: KEY ELEMENT
-//! changes, damage_entry                see `readers.rs`
-//! conflicts NODE                       what lost to writes that had not seen it, as kept there
-//! logs NODE KEYSPACE                    for each node, how many logs of its own the asked one knows
-//! stored NODE                          the bytes of its entries, and of all else
-//! status NODE, digests, notes NAME..   standing; whether all views are equal; how often since asked last
+//! cluster nodes=3                          starts a new cluster with three nodes per region (a1 .. c3); the default is one
+//! cluster regions=5                        starts a new cluster with five regions (a .. e); the default is three
+//! cluster homes=2                          only the first two regions hold `registers`
+//! cluster keep=4                           logs retain four entries for replicas that lack them; rows are copied one by one
+//! cluster keep=4 page=90                   the same, but rows are copied in pages of about 90 bytes
+//! cluster bytes=900 age=1m                 the size limit and age limit of the logs
+//! cluster deleted=1s                       the age at which tombstones are collected
+//! cluster ttl=10s                          the time to live of `counters`, `sets` and `maps`
+//! cluster history=60m history_bytes=400    the age limit and size limit of the change history
+//! cluster format=1, upgrade                some node reads only that format; upgrades the last node
+//! NODE get|delete KEY                      sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
+//!                                          incr KEY N, add|remove|contains KEY ELEMENT, members KEY
+//!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
+//!                                          KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
+//! NODE rows KEY                            reads all rows of a partition key
+//! NODE atomic KEY : put KEY VALUE : ...    an atomic write: the partition key, then the changes
+//! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...
+//!                                          changes a bundle; also: absent SORT, delete SORT, version NAME
+//!      level=LEVEL                         the default is eventual
+//!      session=S                           sends the token of session S, and updates it from the reply
+//!      id=SESSION.SEQ                      the request ID; SESSION.SEQ+TIME issues it that long after the newest timestamp seen
+//!      retry=NODE                          marks a retry of a request first sent to NODE; NODE:LEVEL if that had another level
+//!      ack=K within=TIME                   ack_regions; the timeout, by default 5 s
+//!      ttl=TIME                            the time to live; a read prints `ends` after a value that will expire
+//!      etag=NAME                           saves the reply's etag, for `cas KEY etag:NAME VALUE`
+//!      field=TYPE:NAME                     the field of a map; a flag has `on KEY` and `off KEY`
+//!      seen=NAME                           put and delete replace the siblings returned by the read with that etag
+//!      &LABEL                              does not wait; the outcome is printed when it arrives
+//! save NODE KEY                            saves the row like a backup, which survives `cluster`; sets: KEY ELEMENT
+//! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
+//! tick TIME                                advances time
+//! cut A>B, cut A-B                         silently drops messages, in one direction or both
+//! down A-B, isolate NODE, heal             breaks connections and notifies both ends; restores all links
+//! hold KINDS A>B                           holds messages back from now on; `*` is any node, and `any` is any kind
+//! held, deliver, drop KINDS A>B            lists the held messages; delivers them now; drops them
+//! repeat KINDS A>B                         delivers held messages now, and keeps a copy held
+//! release                                  removes all holds, and delivers the held messages
+//! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
+//! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
+//! destroy NODE                             destroys the stopped node's disk
+//! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
+//! restore NODE                             restores the whole copy, including the identity file
+//! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock
+//! evict NODE REGION                        asks a node to evict another region
+//! epoch NODE KEY N                         makes the node adopt this shard epoch
+//! lose NODE KEY, damage NODE KEY           silently removes the row from the disk; makes it unreadable
+//! revert NODE KEY                          resets the row to its version in the copy of the disk
+//! repair NODE, compare NODE                compares all rows with every peer and repairs them; only compares them
+//! repairs NODE                             prints the results of the comparisons for each peer
+//! show NODE KEY                            prints the stored row of the eventual view; sets: KEY ELEMENT
+//! changes, damage_entry                    see `readers.rs`
+//! conflicts NODE                           prints the node's conflict log
+//! logs NODE KEYSPACE                       prints how many logs of each writer the node knows
+//! stored NODE                              prints the bytes of the node's log entries, and of its other records
+//! status NODE                              prints the node's state
+//! digests                                  prints whether all eventual views are equal
+//! notes NAME..                             prints how often each note occurred since the last `notes`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +100,7 @@ struct Open {
     etag: Option<String>,
 }
 
-/// A cluster, and what a script remembers.
+/// A cluster, and the state that a script keeps between commands.
 pub(crate) struct Play {
     pub(crate) cluster: Cluster,
     size: ClusterSize,
@@ -108,7 +110,7 @@ pub(crate) struct Play {
     etags: BTreeMap<String, Bytes>,
     requests: BTreeMap<String, RequestId>,
     readers: Readers,
-    /// What a backup holds.
+    /// The row saved by the `save` command.
     saved: Option<(Row, State)>,
     /// The newest server clock value any reply carried.
     last_hlc: Hlc,
@@ -141,10 +143,10 @@ impl Play {
         }
     }
 
-    /// Runs one command line; what it shows, line by line.
+    /// Runs one command, and returns its output.
     ///
     /// # Panics
-    /// When the line is no command: a script must not pass by being misspelt.
+    /// If the line is not a valid command, so that a misspelled script fails.
     pub(crate) fn run(&mut self, line: &str) -> String {
         let words = Words::new(line);
         let mut shown = match words.at(0) {
@@ -375,7 +377,7 @@ impl Play {
         all
     }
 
-    /// The same write in the place of what a read showed.
+    /// Turns a put or delete into one that replaces the siblings returned by a read.
     fn replacing(&self, command: Command, read: &str) -> Command {
         let seen = Seen::of_etag(&self.etags[read]).expect("the etag of a read");
         match command {
@@ -418,7 +420,7 @@ impl Play {
         }
     }
 
-    /// The id of a name: issued at the newest clock value known when it was named first.
+    /// The request ID for a name. Its issue time is the newest timestamp known when the name is first used.
     fn request_id(&mut self, name: &str) -> RequestId {
         let (numbers, ahead) = name.split_once('+').unwrap_or((name, "0ms"));
         let (session, seq) = numbers.split_once('.').expect("SESSION.SEQ");
@@ -431,7 +433,7 @@ impl Play {
         *self.requests.entry(name.to_owned()).or_insert(id)
     }
 
-    /// Outcomes that came since the last command.
+    /// Formats the outcomes that arrived since the last command.
     fn show_outcomes(&mut self) -> Vec<String> {
         let outcomes = std::mem::take(&mut self.cluster.outcomes);
         let mut shown: Vec<(Duration, String)> = Vec::new();
@@ -607,7 +609,7 @@ impl Play {
         Vec::new()
     }
 
-    /// Does something to a row on a node's disk, of which nobody is told.
+    /// Silently loses, damages or reverts a row on a node's disk.
     fn harm(&mut self, node: NodeId, words: &Words<'_>) {
         let element = words.from(3).first().map(|word| words::bytes(word));
         let row = words::row(words.at(2), element.as_deref()).expect("a key");
@@ -644,7 +646,7 @@ impl Play {
         lines
     }
 
-    // --- looking
+    // --- inspection
 
     fn look(&mut self, words: &Words<'_>) -> Vec<String> {
         words.allow(&[]);

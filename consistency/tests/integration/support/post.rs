@@ -7,15 +7,14 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::{Envelope, Message};
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone)]
 pub(crate) struct Mail {
     pub(crate) to: NodeId,
     pub(crate) envelope: Envelope,
 }
 
-/// Which messages: kinds by the names of [`Message::name`](hansa_consistency::message::Message::name),
-/// ends by node.
+/// Selects messages by their [`Message::name`](hansa_consistency::message::Message::name), sender and receiver.
 #[derive(Clone)]
 pub(crate) struct Pattern {
     /// Empty for every kind.
@@ -33,27 +32,27 @@ impl Pattern {
     }
 }
 
-/// Everything between the nodes. A node talks to itself without it.
+/// The network between the nodes. A node's messages to itself are never held back.
 #[derive(Default)]
 pub(crate) struct Post {
     under_way: BTreeMap<(Duration, u64), Mail>,
     sent: u64,
-    /// One-way cuts: messages are lost, nobody is told.
+    /// One-way cuts, which drop messages silently.
     pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
     holds: Vec<Pattern>,
     /// Messages held back, in order of sending.
     pub(crate) held: Vec<Mail>,
-    /// Where bytes are counted.
+    /// The link whose bytes are counted, if any.
     pub(crate) inlet: Option<Inlet>,
     /// If set, receives a copy of every message between two nodes, in the order of sending.
     pub(crate) recorded: Option<Vec<Mail>>,
 }
 
-/// The one link over which some nodes get all that others send them. It carries one message after the other.
+/// A single link that carries all messages from other nodes to the nodes `behind` it, one message at a time.
 pub(crate) struct Inlet {
     pub(crate) behind: BTreeSet<NodeId>,
     pub(crate) bytes_per_second: f64,
-    /// Of rows, entries and votes, also of those that a break has lost on their way.
+    /// The bytes of rows, entries and votes carried, including those lost in flight when the link broke.
     pub(crate) carried: usize,
     pub(crate) busy_until: Duration,
 }
@@ -63,7 +62,7 @@ impl Inlet {
         self.behind.contains(&mail.to) && !self.behind.contains(&mail.envelope.from)
     }
 
-    /// When the last byte of a message has left.
+    /// Queues a message, and returns the time at which its last byte is sent.
     fn carry(&mut self, now: Duration, message: &Message) -> Duration {
         let bytes = copied_bytes(message);
         self.carried += bytes;
@@ -92,7 +91,7 @@ fn copied_bytes(message: &Message) -> usize {
 }
 
 impl Post {
-    /// Takes a message; it arrives `latency` later, unless it is cut off or held back.
+    /// Sends a message. It arrives after `latency`, unless it is dropped or held back.
     pub(crate) fn send(&mut self, now: Duration, latency: Duration, mail: Mail) {
         let near = mail.envelope.from == mail.to;
         if self.cuts.contains(&(mail.envelope.from, mail.to)) {
@@ -111,7 +110,7 @@ impl Post {
         self.under_way.insert((left + latency, self.sent), mail);
     }
 
-    /// The inlet breaks, if there is one: what is on its way is lost, and what waited for it was never carried.
+    /// Breaks the inlet, if there is one. Messages in flight are lost, and queued bytes do not count as carried.
     pub(crate) fn break_inlet(&mut self, now: Duration) {
         let Some(inlet) = self.inlet.as_mut() else {
             return;
@@ -141,18 +140,18 @@ impl Post {
         }
     }
 
-    /// Forgets what a node said to itself: its process ended.
+    /// Drops a node's messages to itself, because its process has ended.
     pub(crate) fn forget_own(&mut self, node: NodeId) {
         let own = |mail: &Mail| mail.to == node && mail.envelope.from == node;
         self.under_way.retain(|_, mail| !own(mail));
     }
 
-    /// Holds back what matches from now on.
+    /// Holds back matching messages from now on.
     pub(crate) fn hold(&mut self, pattern: Pattern) {
         self.holds.push(pattern);
     }
 
-    /// Holds nothing back any more; what was held arrives now.
+    /// Removes all holds, and delivers the held messages now.
     pub(crate) fn release(&mut self, now: Duration) {
         self.holds.clear();
         for mail in std::mem::take(&mut self.held) {
@@ -169,7 +168,7 @@ impl Post {
         taken
     }
 
-    /// Lets a message arrive now, whatever is held back.
+    /// Delivers a message now, regardless of holds.
     pub(crate) fn deliver(&mut self, now: Duration, mail: Mail) {
         self.sent += 1;
         self.under_way.insert((now, self.sent), mail);

@@ -1,4 +1,4 @@
-//! The commands of a script about change streams.
+//! The script commands for change streams.
 //!
 //! ```text
 //! changes NODE KEYSPACE READER         one read after that reader's cursor; a new reader starts now
@@ -102,7 +102,7 @@ pub(crate) fn damage_entry(cluster: &mut Cluster, node: NodeId, words: &Words<'_
     Vec::new()
 }
 
-/// One read; a line for each change. A reader that is named first begins now, or with the rows.
+/// Runs one read, and returns a line for each change. A new reader starts at the present, or with the existing rows.
 pub(crate) fn read(
     cluster: &Cluster,
     readers: &mut Readers,

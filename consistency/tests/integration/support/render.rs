@@ -117,7 +117,7 @@ fn receipt(reply: &Reply, took: Duration, asked: Level) -> String {
     words.join(" ")
 }
 
-/// A value that lost: which, whose, to whom and why.
+/// Formats a conflict: the losing value, its writer, the winner and the reason.
 pub(crate) fn conflict(conflict: &Conflict, name: &dyn Fn(NodeId) -> String) -> String {
     let side = |stamp: &Stamp| match stamp.tag {
         Tag::Entry(dot) => name(dot.origin.node),

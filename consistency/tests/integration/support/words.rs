@@ -1,4 +1,4 @@
-//! Taking a command line apart: names of nodes, keyspaces, durations and messages.
+//! Parses command lines: names of nodes, keyspaces, durations and messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl<'a> Words<'a> {
         found.map(|(_, value)| *value)
     }
 
-    /// Panics unless every named word is one of these: a misspelt option must not pass.
+    /// Panics on any option that is not in `names`, so that a misspelled option fails the test.
     pub(crate) fn allow(&self, names: &[&str]) {
         for (name, _) in &self.named {
             assert!(names.contains(name), "unknown option {name}: {}", self.line);
@@ -129,7 +129,7 @@ pub(crate) fn nodes(word: &str, size: ClusterSize) -> BTreeSet<NodeId> {
     }
 }
 
-/// `append,accept a>b`: kinds (or `any`), then ends.
+/// Parses `append,accept a>b`: message kinds (or `any`), then sender and receiver.
 pub(crate) fn pattern(kinds: &str, ends: &str, size: ClusterSize) -> Pattern {
     let (from, to) = ends.split_once('>').expect("FROM>TO");
     let kinds = kinds.split(',').filter(|kind| *kind != "any");

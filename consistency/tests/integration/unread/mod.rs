@@ -14,12 +14,12 @@ use proptest::prelude::*;
 
 use super::story::{Fault, Outcome, Steps, Story, applied, config};
 
-/// The keyspace of siblings. In another one every write is refused, and all stories pass: the broken rule tells.
+/// The keyspace of siblings. With a wrong number, every write would be rejected and all stories would pass. The mutant test detects that.
 const SIBLINGS: KeyspaceId = KeyspaceId(6);
 
 type Values = BTreeSet<Bytes>;
 
-/// A write, and what its client had been shown.
+/// A write, and the values that its client had read.
 struct Write {
     value: Option<Bytes>,
     replaces: Values,
@@ -36,7 +36,7 @@ struct Drafts {
     story: Story<Asked>,
     row: Row,
     writes: Vec<Write>,
-    /// What reads showed, with their etags.
+    /// The values and etag of each read.
     reads: Vec<(Values, Bytes)>,
 }
 
@@ -55,7 +55,7 @@ impl Drafts {
         self.story.ask(node, level, command, Asked::Read);
     }
 
-    /// Writes or deletes with the context of a read, or of none.
+    /// Writes or deletes, with or without the context of a read.
     fn write(&mut self, node: NodeId, level: Level, read: Option<usize>, deletes: bool) {
         let known = read.and_then(|at| self.reads.get(at % self.reads.len().max(1)));
         let (replaces, etag) = known.cloned().unwrap_or_default();
@@ -102,13 +102,13 @@ impl Drafts {
             12 => self.story.happen(node, Fault::CrashedOrStarted),
             _ => self.run(Duration::from_millis(5 * number as u64 * number as u64)),
         }
-        // Some requests meet each other.
+        // Some requests overlap.
         if !number.is_multiple_of(4) {
             self.run(Duration::from_millis(1));
         }
     }
 
-    /// What every node shows in the end.
+    /// The final values at every node.
     fn end(&mut self) -> Vec<Values> {
         let outcomes = self.story.end();
         self.take(outcomes);
@@ -166,14 +166,14 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn an_acknowledged_value_stays_until_who_has_read_it_replaces_it((several, steps) in stories()) {
+    fn an_acknowledged_value_stays_until_a_client_that_read_it_replaces_it((several, steps) in stories()) {
         judge(Rules::default(), several, steps)?;
     }
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_put_that_replaces_what_nobody_read_is_noticed() {
+fn a_put_that_replaces_an_unread_value_is_detected() {
     use hansa_consistency::mutants::Mutant;
     let error = super::story::first_wrong(Mutant::PutReplacesUnread, &stories(), judge);
     assert!(error.contains("vanished"), "{error}");
