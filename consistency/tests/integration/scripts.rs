@@ -104,7 +104,7 @@ fn first_difference(written: &str, now: &str) -> String {
 
 #[test]
 fn the_stories_of_the_documentation_are_true() {
-    let document = folder().join("../../../docs/concepts/failure-scenarios.md");
+    let document = folder().join("../../../docs/internals/failure-scenarios.md");
     let document = std::fs::read_to_string(document).unwrap();
     let stories = document.split("```story\n").skip(1);
     let stories = stories.map(|rest| rest.split("```").next().unwrap());
