@@ -36,12 +36,12 @@ pub use hansa_proto::v1::{
 };
 
 use crate::dial::{Address, Certs};
-use crate::error::{Applied, Error, ErrorKind, what_came_first};
+use crate::error::{Applied, Error, ErrorKind, describe_handshake_status};
 use crate::token::{RenewableBearer, TokenSource};
 
 type AdminConnection = InterceptedService<Channel, RenewableBearer>;
 
-/// The longest reply that is read, bytes: the metrics of a node with hundreds of keyspaces.
+/// The maximum size of a reply, in bytes. It must fit the metrics of a node with hundreds of keyspaces.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// A connection to the `Admin`, `Cluster` and `Security` services of one node.
@@ -431,7 +431,7 @@ impl Admin {
         Ok(reply.rows)
     }
 
-    /// A request that tells the node how long this handle waits.
+    /// Builds a request that carries this handle's timeout.
     fn with_timeout<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(self.time);
@@ -455,7 +455,7 @@ impl Admin {
         self.bounded(client.conflicts(request), Applied::No).await
     }
 
-    /// One unary call that surely ends. `lost` is what an unanswered one may have applied.
+    /// Runs one unary call with a timeout. `lost` is the outcome to report if no reply arrives.
     async fn bounded<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -494,7 +494,7 @@ pub struct ShardPages {
     url: String,
     pages: Streaming<ShardPage>,
     time: Duration,
-    /// The last page has come.
+    /// Whether the last page has arrived.
     whole: bool,
 }
 
@@ -526,18 +526,18 @@ impl ShardPages {
     }
 }
 
-/// The error of a status: as its details say, else by its code alone, with a reason of the SDK's own.
-/// `lost` is what a call may have applied that no node answered.
+/// Converts a gRPC status to an error. Without error details, the status code determines the reason. `lost` is the
+/// outcome to report if the call may have been applied.
 fn refusal(url: &str, status: &Status, lost: Applied) -> Error {
     let code = u32::try_from(i32::from(status.code())).unwrap_or(2);
     if let Some(info) = status.get_details_error_info() {
         let applied = match info.metadata.get("applied").map(String::as_str) {
             Some("NO") => Applied::No,
-            // What a node does not rule out may have been.
+            // The call may have been applied unless the node rules that out.
             _ => lost,
         };
         let retry = status.get_details_retry_info();
-        let kind = ErrorKind::of_refusal(code, &info.reason, applied);
+        let kind = ErrorKind::of_server_error(code, &info.reason, applied);
         let field = info.metadata.get("field").cloned();
         let regions = info
             .metadata
@@ -563,7 +563,7 @@ fn refusal(url: &str, status: &Status, lost: Applied) -> Error {
         _ => ("BAD_REPLY", lost),
     };
     let kind = match reason {
-        // A transport says INTERNAL of a peer that speaks something else: no defect of a node.
+        // The transport reports INTERNAL if the peer uses another protocol. That is not a bug in a node.
         "CONNECTION_BROKEN" => ErrorKind::of_code(Code::Unavailable as u32, applied),
         _ => ErrorKind::of_code(code, applied),
     };
@@ -571,7 +571,7 @@ fn refusal(url: &str, status: &Status, lost: Applied) -> Error {
         kind,
         applied,
         reason,
-        format!("{url}: {}", what_came_first(status)),
+        format!("{url}: {}", describe_handshake_status(status)),
     )
 }
 
@@ -582,7 +582,7 @@ mod tests {
     use tonic_types::ErrorDetails;
 
     #[test]
-    fn a_refusal_keeps_the_reason_of_its_details() {
+    fn an_error_keeps_the_reason_from_the_status_details() {
         let metadata = HashMap::from([("applied".to_owned(), "NO".to_owned())]);
         let details = ErrorDetails::with_error_info("INVALID", "hansa", metadata);
         let status = Status::with_error_details(Code::InvalidArgument, "region: no", details);
@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_without_details_gets_a_documented_reason_and_says_what_came() {
+    fn a_status_without_details_gets_a_documented_reason_and_keeps_its_message() {
         for (status, reason, applied) in [
             (Status::unimplemented(""), "NOT_SERVED", Applied::No),
             (Status::invalid_argument("x"), "INVALID", Applied::No),

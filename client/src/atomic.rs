@@ -116,7 +116,7 @@ impl Atomic {
         self
     }
 
-    /// The request, and what repeating it would do.
+    /// Returns the request and its idempotency.
     pub(crate) fn request(self, keyspace: String) -> (Idempotency, Body) {
         let counts =
             |change: &v1::AtomicChange| matches!(change.change, Some(Change::Increment(_)));

@@ -25,32 +25,32 @@ use crate::retry::RetrySafety;
 use crate::session::{Session, SessionState};
 use crate::wire::{self, CallSummary, Decode};
 
-/// The longest trace context that is sent, bytes: today's have 55.
+/// The maximum length of a trace context that is sent, in bytes. The current W3C format has 55 bytes.
 const TRACEPARENT_BYTES_MAX: usize = 512;
 
-/// What repeating an operation would do.
+/// Whether an operation is safe to run twice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Idempotency {
-    /// It changes nothing.
+    /// The operation changes nothing.
     Read,
-    /// It leaves the same state when it runs twice.
+    /// Running the operation twice has the same effect as running it once.
     Idempotent,
-    /// It does not.
+    /// Running the operation twice may apply it twice.
     Once,
 }
 
-/// What a write is named by.
+/// The source of a write's request ID.
 #[derive(Clone, Debug)]
 enum RequestIdPolicy {
-    /// A request id of its own.
+    /// A new request ID.
     Fresh,
-    /// No request id.
+    /// No request ID.
     Without,
-    /// The request id of an earlier call, which is repeated.
+    /// The request ID of the earlier call that this call repeats.
     Again(Unfinished),
 }
 
-/// Who calls.
+/// The client or session that makes a call.
 #[derive(Clone, Debug)]
 pub(crate) enum Caller {
     Client(Client),
@@ -113,24 +113,24 @@ pub struct Call<R> {
     effect: Idempotency,
     decode: Decode<R>,
     level: Option<Consistency>,
-    /// Take the place of the level, unless there are none.
+    /// Ranked consistency preferences. If there are any, they replace the level.
     wishes: Vec<Wish>,
     time: Option<Duration>,
     ack_regions: u8,
     ttl: Option<Duration>,
-    /// The etag of a read whose values a write replaces.
+    /// The etag of the read whose values this write replaces.
     context: Option<Etag>,
-    /// The field of a map that it is about.
+    /// The map field that the call operates on.
     field: Option<Field>,
     naming: RequestIdPolicy,
     /// A W3C trace context; empty without one.
     traceparent: String,
-    /// The name of the node that is asked first.
+    /// The name of the node to try first.
     pub(crate) node: Option<String>,
 }
 
 impl<R> fmt::Debug for Call<R> {
-    /// Without the body: keys and values stay out of logs.
+    /// Omits the body, to keep keys and values out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Call")
             .field("effect", &self.effect)
@@ -284,7 +284,7 @@ impl<R> Call<R> {
         self
     }
 
-    /// Puts the field into the request.
+    /// Copies the map field into the request.
     fn set_field(&mut self) -> Result<(), Error> {
         let Some(field) = self.field.take() else {
             return Ok(());
@@ -333,7 +333,7 @@ impl<R> Call<R> {
         }
     }
 
-    /// Puts the time to live into the request.
+    /// Copies the time to live into the request.
     fn set_ttl(&mut self) -> Result<(), Error> {
         let Some(ttl) = self.ttl else {
             return Ok(());
@@ -350,7 +350,7 @@ impl<R> Call<R> {
         }
     }
 
-    /// Puts what was read into the request.
+    /// Copies the context, which is the etag of an earlier read, into the request.
     fn set_context(&mut self) -> Result<(), Error> {
         let Some(read) = self.context.take() else {
             return Ok(());
@@ -381,14 +381,14 @@ impl<R> Call<R> {
         self.set_ttl()?;
         self.set_context()?;
         self.set_field()?;
-        wire::fits(&self.body)?;
+        wire::check_size(&self.body)?;
         let plan = self.plan(started, time);
         let progress = match &plan.repeats {
             Some(before) => CallProgress::repeating(before),
             None => CallProgress::default(),
         };
         let work = self.work(plan, &progress);
-        // Around everything, connecting included: no attempt can outlive the call.
+        // The timeout covers all work, including connecting, so no attempt can outlive the call.
         let outcome = match timeout_at(started + time, work).await {
             Ok(result) => result,
             Err(_) => Err(progress.deadline_error()),
@@ -406,7 +406,7 @@ impl<R> Call<R> {
     fn reply(&self, mut body: ReplyBody, about: CallSummary) -> Result<R, Error> {
         wire::range::check_applied(&self.body, &body)?;
         if let (RequestBody::Scan(asked), ReplyBody::Scan(page)) = (&self.body, &mut body) {
-            // A node of 0.1.0 knows no prefix, and answers with all rows.
+            // A node of version 0.1.0 ignores the prefix and returns all rows.
             page.rows.retain(|it| it.key.starts_with(&asked.key_prefix));
         }
         let written = self.effect != Idempotency::Read;
@@ -519,7 +519,7 @@ impl Call<Written> {
     }
 }
 
-/// Keeps what a reply or a failed condition says about what was seen.
+/// Updates the session's clock value and token from a reply or a failed condition.
 fn remember(client: &Client, state: &mut SessionState, outcome: &Result<ReplyBody, Error>) {
     state.issued = state.issued.max(client.shared().newest_hlc());
     let token = match outcome {

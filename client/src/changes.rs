@@ -21,7 +21,7 @@ use crate::wire;
 /// How long one call waits for a change. Dropping the stream cancels the call.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// How long a stream pauses after an error that may pass.
+/// The pause after a temporary error.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The starting position of a change stream.
@@ -108,11 +108,11 @@ type PageFuture = Pin<Box<dyn Future<Output = Result<ChangePage, Error>> + Send>
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Changes {
     client: Client,
-    /// What the next page is asked with.
+    /// The request for the next page.
     request: v1::ChangesRequest,
     /// How long a call waits for a change.
     wait: Duration,
-    /// Whether it begins anew by itself, and whether it has since the last page.
+    /// Whether the stream restarts automatically, and whether it has restarted since the last page.
     resets: bool,
     is_reset: bool,
     /// Whether the last call failed.
@@ -122,7 +122,7 @@ pub struct Changes {
 }
 
 impl fmt::Debug for Changes {
-    /// Without keys: they stay out of logs.
+    /// Omits the keys, to keep them out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Changes")
             .field("keyspace", &self.request.keyspace)
@@ -181,8 +181,8 @@ impl Changes {
     /// To track expirations, the node scans the keyspace once. It rejects the request if more than
     /// one million rows have a time to live. With this option, a cursor may become too old to
     /// resume after ten minutes.
-    pub fn ends(mut self, are_told: bool) -> Changes {
-        self.request.ends = are_told;
+    pub fn ends(mut self, enabled: bool) -> Changes {
+        self.request.ends = enabled;
         self
     }
 
@@ -226,7 +226,7 @@ impl Changes {
         StreamExt::next(self).await
     }
 
-    /// With the changes that are not current, too, and a page at least so often.
+    /// Includes changes that are not current, and requests a page at least once per `every`.
     pub(crate) fn for_cache(mut self, every: Duration) -> Changes {
         (self.request.current_only, self.wait) = (false, every);
         self
@@ -246,7 +246,7 @@ impl Changes {
         })
     }
 
-    /// Goes by the outcome of a call; what to give back, if anything.
+    /// Updates the stream's state from the outcome of a call. Returns the item to yield, if any.
     fn take(&mut self, outcome: Result<ChangePage, Error>) -> Option<Result<ChangePage, Error>> {
         self.pauses = outcome.is_err();
         let has_gap = match &outcome {

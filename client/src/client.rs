@@ -48,7 +48,7 @@ pub struct Client(Arc<ClientState>);
 
 #[derive(Debug)]
 struct ClientState {
-    /// None is ever taken out: calls know them by their places.
+    /// Endpoints are never removed, because calls refer to them by index.
     endpoints: RwLock<Vec<Arc<Endpoint>>>,
     home: Option<String>,
     stays_home: bool,
@@ -106,7 +106,7 @@ impl Client {
         Arc::clone(&self.lock_endpoints()[index])
     }
 
-    /// Also those that are gone.
+    /// Returns all endpoints, including those that have left the topology.
     fn all_endpoints(&self) -> Vec<Arc<Endpoint>> {
         self.lock_endpoints().clone()
     }
@@ -121,11 +121,11 @@ impl Client {
     }
 
     /// Whether a call may go to a node of this region.
-    pub(crate) fn may_ask(&self, region: &str) -> bool {
+    pub(crate) fn may_use_region(&self, region: &str) -> bool {
         !self.0.stays_home || self.0.home.as_deref() == Some(region)
     }
 
-    /// Endpoints a call may use, the one to ask first in front.
+    /// Returns the indices of the endpoints that a call may use, in the order in which to try them.
     pub(crate) fn order(&self) -> Vec<usize> {
         self.order_for(None)
     }
@@ -136,12 +136,12 @@ impl Client {
         let candidate = |(index, endpoint): (usize, &Arc<Endpoint>)| {
             let health = endpoint.health();
             let home = inner.home.is_some() && health.region == inner.home;
-            // One whose region is not known yet may be at home: its greeting tells.
-            let may_ask = health
+            // An endpoint whose region is still unknown may be in the home region. Its handshake will show that.
+            let may_use_region = health
                 .region
                 .as_deref()
-                .is_none_or(|name| self.may_ask(name));
-            (may_ask && health.role != EndpointRole::Gone).then_some(Candidate {
+                .is_none_or(|name| self.may_use_region(name));
+            (may_use_region && health.role != EndpointRole::Gone).then_some(Candidate {
                 index,
                 home,
                 round_trip: health.round_trip,
@@ -155,15 +155,15 @@ impl Client {
         order(endpoints.iter().enumerate().filter_map(candidate).collect())
     }
 
-    /// Waits until an endpoint is known to lead to this node, or none of them does.
+    /// Waits until an endpoint is known to belong to this node, or until all connection attempts have ended.
     pub(crate) async fn find_node(&self, node: &str) {
         let leads_there =
             |index: usize| self.endpoint(index).health().node.as_deref() == Some(node);
         if self.order().into_iter().any(leads_there) {
             return;
         }
-        let mut greetings = self.connect_all();
-        while let Some(answer) = greetings.join_next().await {
+        let mut handshakes = self.connect_all();
+        while let Some(answer) = handshakes.join_next().await {
             if let Ok(Some(index)) = answer
                 && leads_there(index)
             {
@@ -175,12 +175,12 @@ impl Client {
     /// Connects to every endpoint that calls may use. Each task returns its endpoint's index if the
     /// handshake succeeds. Dropping the tasks does not stop the attempts.
     fn connect_all(&self) -> JoinSet<Option<usize>> {
-        let mut greetings = JoinSet::new();
+        let mut handshakes = JoinSet::new();
         for index in self.order() {
             let connecting = self.endpoint(index).connect();
-            greetings.spawn(async move { connecting.wait().await.ok().map(|_| index) });
+            handshakes.spawn(async move { connecting.wait().await.ok().map(|_| index) });
         }
-        greetings
+        handshakes
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -381,7 +381,7 @@ impl Builder {
             lanes: Lanes::default(),
             shared,
         }));
-        client.greet().await;
+        client.wait_for_handshakes().await;
         if let Some(every) = self.discover_every {
             let mut discovery = Discovery {
                 certs: self.certs,
@@ -389,14 +389,14 @@ impl Builder {
                 connect_timeout: self.connect_timeout,
                 epoch: 0,
             };
-            let outcome = discovery.look(&client).await;
+            let outcome = discovery.refresh(&client).await;
             if let Err(error) = &outcome
                 && is_permanent(error)
             {
                 return Err(error.clone());
             }
             let (inner, shared) = (Arc::downgrade(&client.0), Arc::clone(client.shared()));
-            tokio::spawn(discovery.keep(inner, shared, every, outcome));
+            tokio::spawn(discovery.run(inner, shared, every, outcome));
         }
         Ok(client)
     }
@@ -465,14 +465,14 @@ impl Builder {
 }
 
 impl Client {
-    /// Asks all endpoints a call may use who they are, and waits for the answers: with a home region
-    /// for the first from there, and for none much longer than for the first of all. The others go on in the background and are
-    /// measured, so that the nearest of them is known when it is needed.
-    async fn greet(&self) {
-        let mut greetings = self.connect_all();
+    /// Connects to all endpoints that calls may use, and waits for their handshakes. Stops waiting at the first
+    /// handshake from the home region, or shortly after the first handshake from any region. The remaining attempts
+    /// continue in the background, so their round-trip times are known before a failover.
+    async fn wait_for_handshakes(&self) {
+        let mut handshakes = self.connect_all();
         let mut until = None;
         loop {
-            let next = greetings.join_next();
+            let next = handshakes.join_next();
             let answer = match until {
                 Some(until) => timeout_at(until, next).await.unwrap_or_default(),
                 None => next.await,

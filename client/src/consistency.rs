@@ -51,7 +51,7 @@ impl Consistency {
         }
     }
 
-    /// The one of two levels that a reply reached which promises less.
+    /// Returns the weaker of two levels that replies have reached.
     pub(crate) fn weaker(self, other: Consistency) -> Consistency {
         let strength = |level| match level {
             Consistency::KeyspaceDefault => 0,
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_come_back() {
+    fn level_names_round_trip() {
         for word in ["default", "eventual", "session", "strong"] {
             assert_eq!(word.parse::<Consistency>().unwrap().name(), word);
         }

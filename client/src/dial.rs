@@ -12,10 +12,11 @@ use tonic::transport::{Channel, Endpoint};
 use crate::error::{Error, with_sources};
 use crate::token::{Bearer, TokenSource};
 
-/// A ping on every idle connection: without it a call over a connection that a firewall or a
-/// partition forgot would wait for the kernel's retransmissions.
+/// The interval between pings on an idle connection. Without pings, a call on a connection that a
+/// firewall or a partition has silently dropped would wait for the kernel's retransmissions to time
+/// out.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long its answer may take before the connection counts as broken.
+/// The connection counts as broken if a ping gets no response for this long.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TLS settings of a client: the certificate authorities that it trusts and, optionally, its
@@ -70,7 +71,7 @@ impl Certs {
 /// A connection whose calls carry the token, if there is one.
 pub(crate) type Connection = InterceptedService<Channel, Bearer>;
 
-/// Where one node is, and how it is connected to.
+/// The address of one node, and the credentials for connecting to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     endpoint: Endpoint,
@@ -80,10 +81,10 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Does not connect.
+    /// Validates the URL and the certificates, without connecting.
     ///
     /// # Errors
-    /// When the URL is no address of a node, or needs certificates that are not there.
+    /// Fails if the URL is not a valid node address, or needs certificates that are missing.
     pub(crate) fn new(
         url: &str,
         certs: Option<&Certs>,
@@ -92,9 +93,9 @@ impl Address {
     ) -> Result<Address, Error> {
         let invalid = |why: String| Error::invalid(why).with_field("endpoint");
         let (text, certs) = match (url.strip_prefix("https://"), certs) {
-            // The channel must not make TLS itself: see `Dialler`.
+            // The `Dialler` sets up TLS, so the channel must not do that too.
             (Some(rest), Some(certs)) => {
-                // What is wrong with the files is said at once, and not that nobody answers.
+                // Report a problem with the files now, or it would look like an unreachable node.
                 certs.dialler()?;
                 (format!("http://{rest}"), Some(certs.clone()))
             }
@@ -132,7 +133,8 @@ impl Address {
         }
         let endpoint = endpoint
             .connect_timeout(connect_timeout)
-            // Without it a small request waits 40 ms for the acknowledgement of the one before.
+            // With Nagle's algorithm, a small request waits 40 ms for the acknowledgment of the
+            // previous one.
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)

@@ -29,16 +29,16 @@ const PROBE_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_se
 /// client with revoked credentials would make one TLS handshake per call.
 const REAUTHENTICATE_EVERY: Duration = Duration::from_secs(1);
 
-/// What all endpoints of a client share.
+/// The state that all endpoints of a client share.
 #[derive(Debug, Default)]
 pub(crate) struct SharedEndpointState {
-    /// The cluster that the first endpoint named; another one is refused.
+    /// The cluster ID from the first handshake. Endpoints of other clusters are rejected.
     cluster: OnceLock<String>,
-    /// The newest server clock value that any reply or greeting told.
+    /// The newest server clock value from any reply or handshake.
     newest_hlc: AtomicU64,
-    /// When one was told last: seconds since [`BEGAN`].
-    told_at: AtomicU64,
-    /// How many reads may be asked twice.
+    /// When a server last reported its clock, in seconds since [`BEGAN`].
+    clock_reported_at: AtomicU64,
+    /// The budget for hedged reads.
     pub(crate) hedges: Hedges,
     /// The newest topology epoch that any node has reported.
     newest_epoch: AtomicU64,
@@ -46,8 +46,8 @@ pub(crate) struct SharedEndpointState {
     pub(crate) rediscover: Notify,
 }
 
-/// Servers forget requests, and answer `unknown` to those that name a clock value from before. Who was idle for so long asks for
-/// a newer one by a greeting.
+/// Servers discard old request records, and report an unknown outcome for a request ID with an older clock value. A
+/// client that has been idle for this long gets a newer value from a new handshake.
 const CLOCK_OLD_S: u64 = 300;
 
 static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -56,13 +56,13 @@ impl SharedEndpointState {
     pub(crate) fn saw_hlc(&self, hlc: u64) {
         self.newest_hlc.fetch_max(hlc, Ordering::Relaxed);
         let now = BEGAN.elapsed().as_secs();
-        self.told_at.store(now, Ordering::Relaxed);
+        self.clock_reported_at.store(now, Ordering::Relaxed);
     }
 
-    /// Whether no server has told its clock for long.
+    /// Whether no server has reported its clock for [`CLOCK_OLD_S`] seconds.
     fn clock_is_old(&self) -> bool {
-        let told_at = self.told_at.load(Ordering::Relaxed);
-        BEGAN.elapsed().as_secs().saturating_sub(told_at) >= CLOCK_OLD_S
+        let clock_reported_at = self.clock_reported_at.load(Ordering::Relaxed);
+        BEGAN.elapsed().as_secs().saturating_sub(clock_reported_at) >= CLOCK_OLD_S
     }
 
     pub(crate) fn newest_hlc(&self) -> u64 {
@@ -81,7 +81,7 @@ impl SharedEndpointState {
     }
 }
 
-/// The use that calls make of an endpoint. Only discovery changes it.
+/// How calls use an endpoint. Only discovery changes the role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum EndpointRole {
     #[default]
@@ -92,12 +92,12 @@ pub(crate) enum EndpointRole {
     Gone,
 }
 
-/// What is known about how an endpoint is doing.
+/// The known state of an endpoint.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
-    /// Its region: as configured, else as it said.
+    /// The configured region, or else the region from the handshake.
     pub(crate) region: Option<String>,
-    /// Its node's name, as it said.
+    /// The node's name, from the handshake.
     pub(crate) node: Option<String>,
     /// Smoothed round trip.
     pub(crate) round_trip: Option<Duration>,
@@ -161,7 +161,7 @@ impl Connecting {
 pub(crate) struct Endpoint {
     /// Its address, `http://host:port`.
     pub(crate) url: String,
-    /// Whether the topology has named it, and not the application.
+    /// Whether the endpoint came from the topology rather than from the application.
     pub(crate) is_discovered: bool,
     configured_region: Option<String>,
     address: Address,
@@ -173,7 +173,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Does not connect.
+    /// Creates an endpoint without connecting.
     pub(crate) fn new(
         url: &str,
         region: Option<String>,
@@ -219,14 +219,15 @@ impl Endpoint {
         }
     }
 
-    /// The topology that its node goes by. The greeting comes first: it tells whether that is one of this cluster.
+    /// Returns the topology that the node is using. The handshake comes first, to verify that the node belongs to this
+    /// cluster.
     pub(crate) async fn topology(self: &Arc<Self>) -> Result<TopologyReply, Error> {
         self.stream().await?;
         let admin = Admin::at(&self.url, &self.address, self.connect_timeout).await?;
         admin.topology().await
     }
 
-    /// Another endpoint was faster with a read, by far.
+    /// Records that another endpoint answered a hedged read first.
     pub(crate) fn overtaken(&self) {
         self.silent.store(true, Ordering::Relaxed);
     }
@@ -398,7 +399,7 @@ impl Endpoint {
         checked
     }
 
-    /// Holds the greeting against what is configured and already known.
+    /// Checks the handshake against the expected cluster and the configured region.
     fn check(&self, stream: Stream) -> Result<Stream, Error> {
         let hello = &stream.hello;
         let cluster = self.shared.cluster.get_or_init(|| hello.cluster_id.clone());
@@ -426,8 +427,8 @@ impl Endpoint {
         let health = &mut state.health;
         // Smoothed by one eighth, as in TCP (RFC 6298).
         health.round_trip = Some(match health.round_trip {
-            Some(smoothed) => (smoothed * 7 + stream.greeted_in) / 8,
-            None => stream.greeted_in,
+            Some(smoothed) => (smoothed * 7 + stream.handshake_time) / 8,
+            None => stream.handshake_time,
         });
         health.region = Some(hello.region.clone());
         health.node = Some(hello.node.clone());

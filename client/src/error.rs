@@ -75,16 +75,16 @@ impl ErrorKind {
         }
     }
 
-    /// The kind of a refusal, by its gRPC code; by its reason where the code says too little.
-    pub(crate) fn of_refusal(code: u32, reason: &str, applied: Applied) -> ErrorKind {
+    /// Classifies a server error by its gRPC code, or by its reason if the code is misleading.
+    pub(crate) fn of_server_error(code: u32, reason: &str, applied: Applied) -> ErrorKind {
         match reason {
-            // A failed precondition, but the node's: there is nothing to fix in the request.
+            // The code is FAILED_PRECONDITION, but the fault is in the node, not in the request.
             "CLOCK_OUT_OF_BOUNDS" => ErrorKind::Unavailable,
             _ => ErrorKind::of_code(code, applied),
         }
     }
 
-    /// The kind of a gRPC code. An unanswered call is indeterminate only if it may have applied.
+    /// Classifies a gRPC code. An unanswered call is indeterminate only if it may have been applied.
     pub(crate) fn of_code(code: u32, applied: Applied) -> ErrorKind {
         match code {
             3 | 5 | 6 | 9 | 11 | 12 => ErrorKind::Invalid,
@@ -139,7 +139,7 @@ impl fmt::Debug for CurrentRow {
 }
 
 impl Error {
-    /// An error with a stable reason and a message for people.
+    /// Creates an error with a stable reason and a human-readable message.
     pub(crate) fn new(
         kind: ErrorKind,
         applied: Applied,
@@ -163,12 +163,12 @@ impl Error {
         }))
     }
 
-    /// A request or a setting that the SDK itself refuses.
+    /// The error for a request or setting that the SDK itself rejects.
     pub(crate) fn invalid(message: impl Into<String>) -> Error {
         Error::new(ErrorKind::Invalid, Applied::No, "INVALID", message)
     }
 
-    /// Nothing was sent, because nobody answered.
+    /// The error for a request that was not sent because no node was reachable.
     pub(crate) fn unreachable(message: impl Into<String>) -> Error {
         Error::new(ErrorKind::Unreachable, Applied::No, "UNREACHABLE", message)
     }
@@ -199,7 +199,7 @@ impl Error {
         self
     }
 
-    /// What the session has seen by learning this; empty when nothing new.
+    /// The session token that came with the error. Empty if the session has seen nothing new.
     pub(crate) fn session_token(&self) -> &Bytes {
         &self.0.session_token
     }
@@ -215,14 +215,14 @@ impl Error {
         self
     }
 
-    /// Of a call whose attempts carried this name.
+    /// Records the request ID that the call's attempts carried.
     pub(crate) fn of_write(mut self, named: Option<Unfinished>) -> Error {
         self.0.named = named;
         self
     }
 
-    /// The same failure after an earlier attempt whose outcome is unknown: the whole call is
-    /// unknown then, whatever the last attempt was told.
+    /// Marks the outcome as unknown because an earlier attempt may have been applied, whatever error
+    /// the last attempt received.
     pub(crate) fn after_unknown(self) -> Error {
         if self.applied() == Applied::Maybe {
             return self;
@@ -360,7 +360,8 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// An error with all its causes in one line; transports hide the useful part at the end.
+/// Formats an error and all its causes on one line. In transport errors, the innermost cause is the
+/// useful part.
 pub(crate) fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -374,8 +375,8 @@ pub(crate) fn with_sources(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// What a status says, with all its causes; never empty.
-pub(crate) fn what_came(status: &tonic::Status) -> String {
+/// Describes a gRPC status, including all its causes. The result is never empty.
+pub(crate) fn describe_status(status: &tonic::Status) -> String {
     use std::error::Error as _;
     let said = match status.source() {
         Some(source) => with_sources(source),
@@ -390,11 +391,11 @@ pub(crate) fn what_came(status: &tonic::Status) -> String {
     }
 }
 
-/// The same, of an endpoint that has not shown yet that it is a node's client port.
-pub(crate) fn what_came_first(status: &tonic::Status) -> String {
-    let said = what_came(status);
+/// Like [`describe_status`], for an endpoint that is not yet known to be a node's client port.
+pub(crate) fn describe_handshake_status(status: &tonic::Status) -> String {
+    let said = describe_status(status);
     match status.code() {
-        // With words of its own a node says so; this is another service, or no gRPC at all.
+        // A node would send its own message, so this is another gRPC service or another protocol.
         tonic::Code::Unimplemented | tonic::Code::Internal => format!(
             "this address is not the client port of a Hansa node ({said}): use the node's \
              `listen` address, not its metrics or peer address"
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_deadline_is_indeterminate_only_if_it_may_have_applied() {
+    fn a_timeout_is_indeterminate_only_if_the_call_may_have_been_applied() {
         assert_eq!(
             ErrorKind::of_code(4, Applied::Maybe),
             ErrorKind::Indeterminate

@@ -23,17 +23,17 @@ use crate::retry::{AttemptFailure, RetrySafety, RetryTarget, next};
 use crate::write_time::WriteClass;
 use crate::{residency, wire};
 
-/// Pauses of a call that left nothing behind: between two rounds over all endpoints, or before an
-/// overloaded node is asked again. Then it gives up. A write that may have been applied goes on
-/// until its deadline: to know is worth the wait.
+/// The maximum number of pauses for a call that has applied nothing. A call pauses between two passes over all
+/// endpoints, and before it retries an overloaded node. A write that may have been applied is retried until its
+/// deadline instead, because learning the outcome is worth the wait.
 const PAUSES_MAX: u32 = 2;
 /// The first pause and the longest one.
 const PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(500)];
-/// Added to the round trip when the server is told to be done before the caller stops waiting, so
-/// that the server's reason arrives instead of a bare timeout.
+/// The server's deadline precedes the caller's by one round trip plus this margin, so that the caller gets the server's
+/// error instead of a bare timeout.
 const ANSWER_MARGIN: Duration = Duration::from_millis(10);
 
-/// What to ask for, the same in every attempt.
+/// The parts of a request that are the same in every attempt.
 #[derive(Debug)]
 pub(crate) struct CallPlan {
     pub(crate) body: RequestBody,
@@ -46,37 +46,37 @@ pub(crate) struct CallPlan {
     pub(crate) ack_regions: u32,
     pub(crate) traceparent: String,
     pub(crate) token: Bytes,
-    /// For writes that have a request id: its session and number.
+    /// The session ID and sequence number, for a write that has a request ID.
     pub(crate) request: Option<(u64, u32)>,
-    /// The write of an earlier call that this one repeats, under its request id.
+    /// The earlier write that this call repeats with the same request ID.
     pub(crate) repeats: Option<Unfinished>,
-    /// The name of the node that is asked first, in place of the nearest one.
+    /// The name of the node to try first, instead of the nearest node.
     pub(crate) node: Option<String>,
-    /// The newest server clock value of the session; a newer one of the client replaces it.
+    /// The session's newest server clock value. The client's value is used if it is newer.
     pub(crate) issued: u64,
 }
 
-/// How far a call has come. It stands outside of the future that a deadline drops.
+/// The progress of a call. It is kept outside the call's future, which is dropped at the deadline.
 #[derive(Debug, Default)]
 pub(crate) struct CallProgress {
     pub(crate) attempts: AtomicU32,
-    /// A write is out that may have been applied.
+    /// Whether a write has been sent and may have been applied.
     pub(crate) unknown: AtomicBool,
-    /// Any request at all was sent.
+    /// Whether any request was sent.
     sent: AtomicBool,
-    /// An earlier call of the session is still under way.
+    /// Whether the call is waiting for an earlier call of its session.
     pub(crate) queued: AtomicBool,
-    /// The call is waiting for a slot on a connection.
+    /// Whether the call is waiting for a slot on a connection.
     awaits_slot: AtomicBool,
-    /// What came of the last attempt at each endpoint that could not be reached, by its number.
+    /// The latest error of each unreachable endpoint, by endpoint index.
     unreached: Mutex<BTreeMap<usize, String>>,
-    /// What the attempts are named by; the node is that of the first which may have been applied, or
-    /// of the newest when none of them may.
+    /// The request ID of the attempts. Its node is that of the first attempt that may have been applied, or else that
+    /// of the latest attempt.
     named: Mutex<Option<Unfinished>>,
 }
 
 impl CallProgress {
-    /// That of a call which repeats an earlier one: that one may have been applied.
+    /// The initial progress of a call that repeats an earlier call, which may have been applied.
     pub(crate) fn repeating(before: &Unfinished) -> CallProgress {
         CallProgress {
             unknown: AtomicBool::new(true),
@@ -85,7 +85,7 @@ impl CallProgress {
         }
     }
 
-    /// What the attempts were named by; `None` when none was made or they had no name.
+    /// Returns the request ID of the attempts. `None` if no attempt was made or the call has no request ID.
     pub(crate) fn named(&self) -> Option<Unfinished> {
         self.name().clone()
     }
@@ -94,10 +94,11 @@ impl CallProgress {
         self.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last attempt's error as that of the whole call: an earlier attempt may have been applied.
+    /// Converts the last attempt's error to the call's error, which must show whether an earlier attempt may have been
+    /// applied.
     ///
-    /// A condition that did not hold is different. At level strong the servers agree on that as on any
-    /// outcome and keep it under the request id, so it is what became of every attempt.
+    /// A failed condition is the exception. At level strong, the servers agree on that outcome and store it under the
+    /// request ID, so it is the outcome of every attempt.
     fn of_call(&self, safety: RetrySafety, error: Error) -> Error {
         let is_outcome = safety == RetrySafety::StrongOnce && error.reason() == "CONDITION_FAILED";
         match self.unknown.load(Ordering::Relaxed) && !is_outcome {
@@ -116,7 +117,7 @@ impl CallProgress {
         }
     }
 
-    /// What was tried and what came of it; empty when no attempt ended.
+    /// Lists the unreachable endpoints and their errors. Empty if no attempt has ended.
     fn tried(&self) -> String {
         let unreached = self
             .unreached
@@ -126,7 +127,7 @@ impl CallProgress {
         all.join("; ")
     }
 
-    /// The error of a call that its deadline ended.
+    /// The error for a call that has reached its deadline.
     pub(crate) fn deadline_error(&self) -> Error {
         let attempts = self.attempts.load(Ordering::Relaxed);
         let (kind, applied, message) = if self.unknown.load(Ordering::Relaxed) {
@@ -169,7 +170,7 @@ impl CallProgress {
     }
 }
 
-/// Where the first request that was sent went: repetitions name it.
+/// The destination of the first attempt that may have been applied. It limits where retries can go.
 #[derive(Clone, Debug)]
 struct FirstAttempt {
     endpoint: usize,
@@ -177,27 +178,27 @@ struct FirstAttempt {
     region: String,
 }
 
-/// A reply to a read, or how the attempt ended.
+/// The reply to a read, or the attempt's failure.
 type ReadOutcome = Result<ReplyBody, (AttemptFailure, Error)>;
 
-/// One call under way.
+/// One call in progress.
 struct CallExecution<'a> {
     client: &'a Client,
     plan: &'a CallPlan,
     progress: &'a CallProgress,
     first: Option<FirstAttempt>,
-    /// The clock value of the request id, fixed by the first attempt that may have been applied.
+    /// The clock value of the request ID, fixed by the first attempt that may have been applied.
     issued: Option<u64>,
-    /// Endpoints asked in this round.
+    /// The endpoints tried in this pass.
     tried: BTreeSet<usize>,
     pauses: u32,
-    /// The refusal that named the only regions where the keyspace answers.
+    /// The `RESIDENCY` error that listed the regions that may serve the keyspace.
     residency: Option<Error>,
     /// Whether the call has been retried after `UNAUTHENTICATED`.
     has_reauthenticated: bool,
 }
 
-/// Makes attempts until one succeeds or none is allowed any more. The caller bounds the time.
+/// Makes attempts until one succeeds or no more are allowed. The caller bounds the time.
 pub(crate) async fn execute(
     client: &Client,
     plan: &CallPlan,
@@ -209,7 +210,7 @@ pub(crate) async fn execute(
         .as_ref()
         .filter(|it| it.level != Consistency::Strong)
     {
-        // A process that has just begun does not know yet which endpoint leads to which node.
+        // A process that has just started does not know yet which endpoint belongs to which node.
         client.find_node(&before.node).await;
     }
     let (mut place, mut too_old) = (RetryTarget::Anywhere, None);
@@ -226,7 +227,7 @@ pub(crate) async fn execute(
         };
         progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
-        let is_barred = execution.is_barred(index, &error);
+        let is_blocked_by_residency = execution.is_blocked_by_residency(index, &error);
         let error = progress.of_call(plan.safety, error.at(&endpoint.url, attempt));
         place = next(plan.safety, ended, unknown);
         if error.reason() == wire::changes::TOO_OLD {
@@ -247,10 +248,10 @@ pub(crate) async fn execute(
                 ended,
                 AttemptFailure::Limited | AttemptFailure::Unauthenticated
             )
-            || is_barred
-            || !execution.goes_on(place, unknown)
+            || is_blocked_by_residency
+            || !execution.should_retry(place, unknown)
         {
-            // Else an endpoint that is down would hide it for ever.
+            // Prefer `CURSOR_TOO_OLD`, or an endpoint that is down would hide that error forever.
             return Err(too_old.unwrap_or_else(|| match error.kind() {
                 ErrorKind::Unreachable => {
                     Error::unreachable(progress.tried()).at(&endpoint.url, attempt)
@@ -258,7 +259,9 @@ pub(crate) async fn execute(
                 _ => error,
             }));
         }
-        if ended == AttemptFailure::RejectedTemporarily && execution.stays(error.retry_after()) {
+        if ended == AttemptFailure::RejectedTemporarily
+            && execution.should_wait(error.retry_after())
+        {
             execution.tried.remove(&index);
             execution.pause(error.retry_after()).await;
         }
@@ -299,11 +302,11 @@ impl<'a> CallExecution<'a> {
         }
     }
 
-    /// The nearest allowed endpoint not asked in this round; after a pause a new round begins.
+    /// Returns the nearest allowed endpoint not yet tried in this pass. If there is none, pauses and starts a new pass.
     async fn choose(&mut self, place: RetryTarget) -> Result<usize, Error> {
         let allowed = self.allowed(place);
         if allowed.is_empty() {
-            return Err(self.nowhere(place));
+            return Err(self.no_endpoint_error(place));
         }
         if let Some(index) = allowed.iter().find(|index| !self.tried.contains(index)) {
             let index = *index;
@@ -317,10 +320,10 @@ impl<'a> CallExecution<'a> {
         Ok(index)
     }
 
-    /// The error of a call that no endpoint may be asked for.
-    fn nowhere(&self, place: RetryTarget) -> Error {
+    /// The error for a call that has no allowed endpoint.
+    fn no_endpoint_error(&self, place: RetryTarget) -> Error {
         let attempts = self.progress.attempts.load(Ordering::Relaxed);
-        // Endpoints that had not greeted at the refusal have turned out to be elsewhere, too.
+        // The endpoints whose regions were unknown at the `RESIDENCY` error are also outside the allowed regions.
         if let Some(refusal) = &self.residency {
             return refusal.clone().at("", attempts);
         }
@@ -337,7 +340,7 @@ impl<'a> CallExecution<'a> {
         Error::unreachable(message).at("", attempts)
     }
 
-    /// Endpoints the next attempt may go to, nearest first.
+    /// Returns the endpoints that the next attempt may use, nearest first.
     fn allowed(&self, place: RetryTarget) -> Vec<usize> {
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
         let write = (self.plan.safety != RetrySafety::Read).then_some(class);
@@ -356,8 +359,9 @@ impl<'a> CallExecution<'a> {
         order.into_iter().filter(fits).collect()
     }
 
-    /// Endpoints the first attempt may go to. Below strong only the node that took a write knows it
-    /// again; where no endpoint is known to lead there, any node says so.
+    /// Returns the endpoints that the first attempt may use. At levels other than strong, only the node that received a
+    /// write can recognize its repetition. If no endpoint belongs to that node, any other node reports an unknown
+    /// outcome.
     fn first_allowed(&self, mut order: Vec<usize>) -> Vec<usize> {
         if self.plan.node.is_some() {
             // Only the node that delivered a change accepts its acknowledgment, so an acknowledgment
@@ -388,9 +392,9 @@ impl<'a> CallExecution<'a> {
         })
     }
 
-    /// Notes where the keyspace answers, if an error says so. Whether that leaves nobody to ask: no endpoint is there, or this one
-    /// is, and the user is not.
-    fn is_barred(&mut self, index: usize, error: &Error) -> bool {
+    /// Records the allowed regions if the error lists them. Returns true if a retry is pointless: either no endpoint is
+    /// in those regions, or this endpoint is and the user is not.
+    fn is_blocked_by_residency(&mut self, index: usize, error: &Error) -> bool {
         if error.regions().is_empty() {
             return false;
         }
@@ -417,8 +421,8 @@ impl<'a> CallExecution<'a> {
         }
     }
 
-    /// Waits until the user's rate has room again, if the deadline leaves time for that. A little longer, so that many calls that
-    /// wait do not all come back for one place.
+    /// Waits until the user's rate limit allows another request, if the deadline leaves time for that. Jitter keeps
+    /// many waiting calls from retrying at the same moment.
     async fn waits_for_rate(&mut self, index: usize, error: &Error) -> bool {
         let [more, longest] = PAUSE;
         let more = (more * self.progress.attempts.load(Ordering::Relaxed)).min(longest);
@@ -437,20 +441,20 @@ impl<'a> CallExecution<'a> {
         true
     }
 
-    /// Whether another attempt is worth it.
-    fn goes_on(&self, place: RetryTarget, unknown: bool) -> bool {
+    /// Whether another attempt is worthwhile.
+    fn should_retry(&self, place: RetryTarget, unknown: bool) -> bool {
         let untried = || self.allowed(place).iter().any(|i| !self.tried.contains(i));
         unknown || self.pauses < PAUSES_MAX || untried()
     }
 
-    /// Whether to wait for a node that is overloaded: not when all pauses are used up, nor longer
-    /// than the call may take. Then another node is asked.
-    fn stays(&self, hint: Option<Duration>) -> bool {
+    /// Whether to wait for an overloaded node. If the call has no pauses left, or the wait would exceed its deadline,
+    /// the call tries another node instead.
+    fn should_wait(&self, hint: Option<Duration>) -> bool {
         let in_time = |hint| Instant::now() + hint < self.plan.deadline;
         self.pauses < PAUSES_MAX && hint.is_none_or(in_time)
     }
 
-    /// Waits as long as the server hinted, else longer from pause to pause.
+    /// Waits for the delay that the server suggested, or else with exponential backoff.
     async fn pause(&mut self, hint: Option<Duration>) {
         let [shortest, longest] = PAUSE;
         let pause = shortest
@@ -461,7 +465,7 @@ impl<'a> CallExecution<'a> {
         sleep(hint.unwrap_or(pause.mul_f64(jitter))).await;
     }
 
-    /// One attempt at one endpoint, and for a read one more at the next one if that says nothing for long.
+    /// Makes one attempt at one endpoint. A slow read is also sent to the next endpoint.
     async fn attempt(
         &mut self,
         index: usize,
@@ -475,10 +479,10 @@ impl<'a> CallExecution<'a> {
         outcome
     }
 
-    /// A read, and who was asked beside the first.
+    /// Runs a read. Also returns the second endpoint if the read was hedged.
     async fn read(&self, index: usize, place: RetryTarget) -> (ReadOutcome, Option<usize>) {
         let mut first = pin!(self.read_at(index, place));
-        // Who waits for changes expects silence, and what is said of a consumer is for one node.
+        // These requests are not hedged: they are expected to take long, or they concern one node's consumer state.
         use RequestBody::{Ack, Changes, Consumers, Overlap, Pull};
         if let Changes(_) | Pull(_) | Ack(_) | Consumers(_) | Overlap(_) = self.plan.body {
             return (first.await, None);
@@ -486,7 +490,7 @@ impl<'a> CallExecution<'a> {
         let second = tokio::select! {
             biased;
             outcome = &mut first => return (outcome, None),
-            second = self.second(index, place) => second,
+            second = self.hedge_target(index, place) => second,
         };
         self.progress.attempts.fetch_add(1, Ordering::Relaxed);
         let mut other = pin!(self.read_at(second, place));
@@ -507,12 +511,12 @@ impl<'a> CallExecution<'a> {
         (outcome, Some(second))
     }
 
-    /// The endpoint to ask beside this one, when it is time to and allowed.
-    async fn second(&self, index: usize, place: RetryTarget) -> usize {
+    /// Waits until the read should be hedged and the budget allows it. Returns the second endpoint.
+    async fn hedge_target(&self, index: usize, place: RetryTarget) -> usize {
         let first = self.client.endpoint(index);
         let round_trip = |index: &usize| self.client.endpoint(*index).health().round_trip;
         let order = self.client.order();
-        // Below eventual and beside it other regions may be asked, as far away as the farthest endpoint.
+        // Except for a plain eventual read, the node may contact other regions, so allow for the farthest endpoint.
         let trips = match self.plan.level {
             Consistency::Eventual if self.plan.wishes.is_empty() => round_trip(&index),
             _ => order.iter().filter_map(round_trip).max(),
@@ -564,12 +568,12 @@ impl<'a> CallExecution<'a> {
         Err((AttemptFailure::RejectedPermanently, error))
     }
 
-    /// A read at one endpoint.
+    /// Sends a read to one endpoint.
     async fn read_at(&self, index: usize, place: RetryTarget) -> ReadOutcome {
         let endpoint = &self.client.endpoint(index);
         let stream = endpoint.stream().await;
         let stream = stream.map_err(|error| (AttemptFailure::NotSent, error))?;
-        self.admits(place, &stream.hello)?;
+        self.check_destination(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
         let body = self.request(endpoint, None);
         let outcome = stream.call(slot, body, &self.progress.sent).await;
@@ -597,7 +601,7 @@ impl<'a> CallExecution<'a> {
         }
     }
 
-    /// A write at one endpoint.
+    /// Sends a write to one endpoint.
     async fn write(
         &mut self,
         index: usize,
@@ -608,7 +612,7 @@ impl<'a> CallExecution<'a> {
             .stream()
             .await
             .map_err(|error| (AttemptFailure::NotSent, error))?;
-        self.admits(place, &stream.hello)?;
+        self.check_destination(place, &stream.hello)?;
         let slot = self.reserve(&stream).await?;
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
         self.check_time(endpoint, class)?;
@@ -645,9 +649,8 @@ impl<'a> CallExecution<'a> {
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, false);
                 if error.reason() == "UNKNOWN_OUTCOME" && clock == 0 {
-                    // The clock value in the request may be older than what the server remembers.
-                    // Named again by the next request it would be refused again: a new greeting
-                    // tells a newer one.
+                    // The clock value in the request may be older than the server's records. The next request would be
+                    // rejected for the same reason, so reconnect to get a newer value from the handshake.
                     endpoint.retire(&stream);
                 }
                 if error.applied() == Applied::Maybe {
@@ -668,11 +671,15 @@ impl<'a> CallExecution<'a> {
         }
     }
 
-    /// Holds the greeting against where the attempt may go: what was known when the endpoint was
-    /// chosen may be missing or out of date.
-    fn admits(&self, place: RetryTarget, hello: &v1::Hello) -> Result<(), (AttemptFailure, Error)> {
+    /// Checks that the attempt may go to the node that sent this handshake. The information used to choose the endpoint
+    /// may have been incomplete or out of date.
+    fn check_destination(
+        &self,
+        place: RetryTarget,
+        hello: &v1::Hello,
+    ) -> Result<(), (AttemptFailure, Error)> {
         let refused = |ended, message| Err((ended, Error::unreachable(message)));
-        if !self.client.may_ask(&hello.region) {
+        if !self.client.may_use_region(&hello.region) {
             let elsewhere = format!(
                 "this endpoint is in region `{}`, but the client is restricted to its home region",
                 hello.region
@@ -696,7 +703,7 @@ impl<'a> CallExecution<'a> {
         }
     }
 
-    /// The name of a write as this attempt sends it.
+    /// Returns the request ID for this attempt of a write.
     fn request_id(&mut self, stream: &Stream) -> Option<v1::RequestId> {
         let plan = self.plan;
         let newest = self
@@ -704,8 +711,8 @@ impl<'a> CallExecution<'a> {
             .shared()
             .newest_hlc()
             .max(stream.hello.server_hlc);
-        // What was surely not applied counts as never attempted. A node that was started since would take an older value for a
-        // sign that it may have forgotten the request.
+        // An attempt that was definitely not applied does not fix the clock value. A node that has restarted since then
+        // would conclude from the older value that it may have lost its record of the request.
         if !self.progress.unknown.load(Ordering::Relaxed) {
             self.issued = None;
         }
@@ -720,7 +727,7 @@ impl<'a> CallExecution<'a> {
         })
     }
 
-    /// The request as this attempt sends it.
+    /// Builds the request for this attempt.
     fn request(&self, endpoint: &Endpoint, request_id: Option<v1::RequestId>) -> RequestBody {
         let plan = self.plan;
         let remaining = plan.deadline.saturating_duration_since(Instant::now());
@@ -738,19 +745,19 @@ impl<'a> CallExecution<'a> {
                 ack_regions: plan.ack_regions,
                 traceparent: plan.traceparent.clone(),
                 deadline_ms: u32::try_from(server_time.as_millis()).unwrap_or(u32::MAX),
-                ..wire::wanted(plan.level, &plan.wishes)
+                ..wire::level_options(plan.level, &plan.wishes)
             },
         );
         body
     }
 
-    /// The request id as this attempt sends it to this node; remembers what the call is named by.
+    /// Builds the request ID message for an attempt at this node, and records the ID in the call's progress.
     fn name(&self, id: RequestId, node: &str) -> v1::RequestId {
         let progress = self.progress;
         let attempts = progress.attempts.load(Ordering::Relaxed);
         let unknown = progress.unknown.load(Ordering::Relaxed);
         let mut named = progress.name();
-        // What was surely not applied counts as never attempted.
+        // An attempt that was definitely not applied does not count.
         let first = named.as_ref().filter(|_| unknown);
         let sent = v1::RequestId {
             session: id.session,
@@ -759,7 +766,7 @@ impl<'a> CallExecution<'a> {
             attempt: match (first, &self.plan.repeats) {
                 (None, _) => 0,
                 (Some(_), None) => attempts.saturating_sub(1),
-                // The call before made one at least.
+                // The earlier call made at least one attempt.
                 (Some(_), Some(_)) => attempts,
             },
             first_node: first.map(|first| first.node.clone()).unwrap_or_default(),
@@ -775,7 +782,7 @@ impl<'a> CallExecution<'a> {
         sent
     }
 
-    /// Remembers where the first request went that may have been applied.
+    /// Records that a request was sent, and the destination of the first request that may have been applied.
     fn sent(&mut self, index: usize, stream: &Stream) {
         self.progress.sent.store(true, Ordering::Relaxed);
         let unknown = self.progress.unknown.load(Ordering::Relaxed);

@@ -84,7 +84,7 @@ pub struct Seen {
     pub deadline_ms: u32,
 }
 
-/// What the nodes share.
+/// The state that the nodes share.
 #[derive(Debug, Default)]
 struct ClusterState {
     /// The names of all nodes.
@@ -198,15 +198,16 @@ pub struct Node {
     runtime: Option<Runtime>,
     /// The node's only thread is blocked until this sender is dropped.
     paused: Option<mpsc::Sender<()>>,
-    /// Bound to its port, and not listening. Else a node of another test may get the port while this one is stopped, and with it the
-    /// requests of this one's clients.
+    /// A socket that is bound to the node's port but does not listen. Without it, another test's node could take the
+    /// port while this node is stopped, and receive requests from this node's clients.
     _reserved: Option<TcpSocket>,
 }
 
 impl Node {
     fn start(region: &str, name: String, shared: Arc<ClusterState>) -> io::Result<Node> {
         let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        // Linux lets a socket listen beside one that is only bound, if both say `SO_REUSEADDR`: socket(7).
+        // On Linux, a listener can share its port with a socket that is only bound, if both set `SO_REUSEADDR`; see
+        // socket(7).
         let reserved = cfg!(target_os = "linux")
             .then(TcpSocket::new_v4)
             .transpose()?;

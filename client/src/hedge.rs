@@ -10,19 +10,19 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// How long a read waits before another endpoint is asked, too, beside the round trips that it takes.
+/// How long a read waits, in addition to its expected round trips, before it is also sent to another endpoint.
 pub(crate) const HEDGE_AFTER: Duration = Duration::from_millis(200);
 
-/// Of so many reads that are answered one more may be asked twice.
+/// The number of answered reads that earn one hedged read.
 const READS_PER_HEDGE: u32 = 10;
 
-/// So many may be asked twice at once.
+/// The maximum number of hedged reads that the budget can hold.
 const HEDGES_MAX: u32 = 10;
 
-/// How many reads may be asked twice.
+/// The budget for hedged reads.
 #[derive(Debug)]
 pub(crate) struct Hedges {
-    /// Answered reads that were not yet used up for one.
+    /// Answered reads that have not been spent on a hedged read.
     reads: AtomicU32,
 }
 
@@ -35,12 +35,12 @@ impl Default for Hedges {
 }
 
 impl Hedges {
-    /// A read was answered.
+    /// Records an answered read.
     pub(crate) fn answered(&self) {
         self.change(|reads| Some(reads + 1).filter(|it| *it <= HEDGES_MAX * READS_PER_HEDGE));
     }
 
-    /// Takes the right to ask one twice, if there is one.
+    /// Takes one hedged read from the budget. Returns false if the budget is empty.
     pub(crate) fn take(&self) -> bool {
         self.change(|reads| reads.checked_sub(READS_PER_HEDGE))
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn when_everything_is_slow_one_read_of_ten_is_asked_twice() {
+    fn one_read_in_ten_is_hedged_when_all_nodes_are_slow() {
         let hedges = Hedges::default();
         let taken = |reads: u32| {
             let slow = |_: &u32| {
@@ -65,7 +65,7 @@ mod tests {
             };
             (0..reads).filter(slow).count() as u32
         };
-        // Those that were saved up, and those that the reads themselves bring.
+        // The saved budget, plus the budget that these reads earn.
         assert_eq!(taken(10_000), HEDGES_MAX + 1000 - 1);
     }
 }

@@ -24,7 +24,7 @@ pub enum Expect {
     Value(Bytes),
 }
 
-/// Inherent methods, so that no user has to import a trait to make a call.
+/// Generates inherent methods, so that applications do not have to import a trait.
 macro_rules! operations {
     ($($type:ty),*) => {$(
         /// Read and write operations.

@@ -81,7 +81,7 @@ impl<R> Drop for PageTask<R> {
 /// The pages do not form a snapshot. Each page shows its rows as they were at some point while that
 /// page was read.
 pub struct Pages<R: Paged> {
-    /// What the next page is asked with; `None` at the end.
+    /// The call for the next page; `None` after the last page.
     call: Option<Call<R>>,
     page: Option<PageTask<R>>,
 }

@@ -21,12 +21,12 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::dial::Address;
-use crate::error::{Error, what_came, what_came_first};
+use crate::error::{Error, describe_handshake_status, describe_status};
 use crate::wire;
 
-/// Requests handed to the transport and not yet written: enough to fill a packet.
+/// The maximum number of requests queued for the transport. It is enough to fill a packet.
 const OUTBOX_REQUESTS: usize = 64;
-/// Requests open at once on one stream when the server names no bound of its own.
+/// The maximum number of requests in flight on one stream, if the server does not report a limit.
 const IN_FLIGHT_DEFAULT: usize = 1024;
 /// The node is pinged after it has sent nothing for this long.
 const PING_AFTER: Duration = Duration::from_secs(1);
@@ -36,9 +36,9 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// How a call on a stream ended without a reply.
 #[derive(Debug)]
 pub(crate) enum StreamFailure {
-    /// The request never left.
+    /// The request was never sent.
     NotSent(Error),
-    /// It left, and the stream broke before the reply came; why.
+    /// The request was sent, and the stream broke for this reason before the reply arrived.
     Broken(String),
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum StreamSignal {
     Broken(Duration),
 }
 
-/// The right to send one request.
+/// A permit to send one request.
 #[derive(Debug)]
 pub(crate) struct RequestSlot {
     in_flight: OwnedSemaphorePermit,
@@ -96,7 +96,8 @@ struct SharedStreamState {
     next_id: AtomicU64,
     outbox: mpsc::UnboundedSender<Outgoing>,
     outbox_slots: Arc<Semaphore>,
-    /// As many as the node reads at once. It closes a connection on which too much waits unread.
+    /// One permit for each request that the node handles concurrently. The node closes a connection that has
+    /// too much unread data.
     slots: Arc<Semaphore>,
     /// For reads that wait for changes, so that they cannot use up `slots`.
     waiting_slots: Arc<Semaphore>,
@@ -156,7 +157,7 @@ impl SharedStreamState {
     }
 
     /// Rejects all open calls as not applied, if the stream's final status guarantees that.
-    fn hand_back(&self, status: &Status) {
+    fn reject_unanswered(&self, status: &Status) {
         let Some(reply) = wire::unanswered::reply(status) else {
             return;
         };
@@ -180,10 +181,10 @@ impl SharedStreamState {
 /// A stream to one node.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// What the node said about itself.
+    /// The node's handshake message.
     pub(crate) hello: Hello,
-    /// How long that took on a standing connection: one round trip.
-    pub(crate) greeted_in: Duration,
+    /// The duration of the handshake on an established connection, which is one round trip.
+    pub(crate) handshake_time: Duration,
     calls: Arc<SharedStreamState>,
     receiver: JoinHandle<()>,
 }
@@ -203,12 +204,13 @@ impl Stream {
         let connection = address.connect().await?;
         let mut client = KvClient::new(connection)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            // One that is too long would end the stream and all calls on it: `wire::fits` refuses it before.
+            // An oversized message would end the stream and all its calls, so `wire::check_size` rejects it
+            // earlier.
             .max_encoding_message_size(usize::MAX);
         let asked = Instant::now();
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let requests = UnboundedReceiverStream::new(outgoing).map(Outgoing::into_request);
-        let refused = |status: Status| Error::unreachable(what_came_first(&status));
+        let refused = |status: Status| Error::unreachable(describe_handshake_status(&status));
         let mut replies = client.pipe(requests).await.map_err(refused)?.into_inner();
         let hello = match replies.message().await.map_err(refused)? {
             Some(PipeReply {
@@ -231,7 +233,7 @@ impl Stream {
         };
         Ok(Stream {
             hello,
-            greeted_in: asked.elapsed(),
+            handshake_time: asked.elapsed(),
             calls,
             receiver: tokio::spawn(receiver.run(replies)),
         })
@@ -364,8 +366,8 @@ impl<O: Fn(StreamSignal)> ReceiveTask<O> {
                     }
                     Ok(None) => break "the server closed the stream".to_owned(),
                     Err(status) => {
-                        self.calls.hand_back(&status);
-                        break what_came(&status);
+                        self.calls.reject_unanswered(&status);
+                        break describe_status(&status);
                     }
                 },
                 () = timer.as_mut() => {

@@ -19,14 +19,14 @@ use crate::request_ids::Lane;
 const PREFIX: &str = "hansa1.";
 const FIXED_BYTES: usize = 8 + 4 + 8;
 const CHECK_BYTES: usize = 4;
-/// Longest token a server makes, bytes.
+/// The maximum length of a server's session token, in bytes.
 pub(crate) const TOKEN_BYTES_MAX: usize = 160;
 
-/// What travels.
+/// The contents of an exported session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SessionExport {
     pub(crate) lane: Lane,
-    /// The newest server clock value the session was told; 0 before its first call.
+    /// The newest server clock value that the session has seen; 0 before its first call.
     pub(crate) issued: u64,
     /// Opaque to the SDK.
     pub(crate) token: Bytes,
@@ -88,7 +88,7 @@ impl SessionExport {
     }
 }
 
-/// The format of a text that starts as a later version's would: `hansa2.`.
+/// Returns the format version if the string has the prefix of a later version, such as `hansa2.`.
 fn newer(text: &str) -> Option<u32> {
     let (version, _) = text.strip_prefix("hansa")?.split_once('.')?;
     let version = version.parse().ok()?;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_come_back() {
+    fn session_exports_round_trip() {
         for token in [&b""[..], &[0xff; 160]] {
             let session = session(token);
             assert_eq!(SessionExport::read(&session.write()).unwrap(), session);

@@ -115,7 +115,7 @@ impl Receipt {
     pub fn join(self, page: Receipt) -> Receipt {
         Receipt {
             level: self.level.weaker(page.level),
-            // One page of unknown staleness makes the whole unknown.
+            // If the staleness of one page is unknown, so is the combined staleness.
             staleness: self.staleness.zip(page.staleness).map(|(a, b)| a.max(b)),
             served_by: page.served_by,
             served_in: page.served_in,
@@ -127,7 +127,7 @@ impl Receipt {
             absorbed: self.absorbed || page.absorbed,
             merged: self.merged || page.merged,
             forwarded_to: page.forwarded_to.or(self.forwarded_to),
-            // Pages have none.
+            // Paged calls do not support ranked preferences.
             wish: None,
             missed_wishes: Vec::new(),
             epoch: self.epoch.max(page.epoch),
@@ -147,7 +147,7 @@ fn union(mut names: Vec<String>, more: Vec<String>) -> Vec<String> {
     names
 }
 
-/// The longest time that fits stands for all longer ones.
+/// Saturates at `u64::MAX`.
 fn number(time: u128) -> u64 {
     u64::try_from(time).unwrap_or(u64::MAX)
 }
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_have_one_receipt_that_hides_none_of_them() {
+    fn a_joined_receipt_accounts_for_every_page() {
         use Consistency::{Eventual, Session, Strong};
         let dear = page(Eventual, Some(90), "us", 2);
         let cheap = page(Session, Some(1), "eu", 0);

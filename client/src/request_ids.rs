@@ -96,7 +96,7 @@ impl FromStr for Unfinished {
     }
 }
 
-/// One stream of request ids: a random session and rising numbers.
+/// One sequence of request IDs: a random session ID and increasing sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lane {
     /// Random, never zero.
@@ -106,8 +106,9 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// A fresh one. 64 random bits: two of a billion sessions meet with a probability of 3 %, and
-    /// then only on one row within the five minutes a server remembers.
+    /// Creates a lane with a random 64-bit session ID. Among a billion sessions, the probability of any collision is
+    /// 3%. A collision matters only if both sessions write the same row within the five minutes for which a server
+    /// keeps its records.
     pub(crate) fn random() -> Lane {
         Lane {
             session: rand::random::<u64>().max(1),
@@ -115,8 +116,8 @@ impl Lane {
         }
     }
 
-    /// Takes the next number. It is used up from now on, whatever becomes of the call.
-    /// Numbers that ran out are followed by a fresh session.
+    /// Takes the next sequence number, which is never reused, whatever the call's outcome. Starts a new session when
+    /// the numbers run out.
     pub(crate) fn take(&mut self) -> (u64, u32) {
         let taken = (self.session, self.next_seq);
         match self.next_seq.checked_add(1) {
@@ -152,7 +153,6 @@ impl Lanes {
 #[derive(Debug)]
 pub(crate) struct BorrowedLane<'a> {
     lanes: &'a Lanes,
-    /// The lane.
     pub(crate) lane: Lane,
     may_be_applied: &'a AtomicBool,
     /// Whether the call ended with a success or with an error that applied nothing.
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_at_the_same_time_have_different_sessions_and_later_ones_reuse_them() {
+    fn concurrent_calls_have_different_sessions_and_later_calls_reuse_them() {
         let lanes = Lanes::default();
         let unsent = AtomicBool::new(false);
         let (first, second) = (lanes.borrow(&unsent), lanes.borrow(&unsent));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_ran_out_start_a_fresh_session() {
+    fn a_lane_starts_a_new_session_when_its_numbers_run_out() {
         let mut lane = Lane {
             session: 7,
             next_seq: u32::MAX,

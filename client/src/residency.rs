@@ -9,7 +9,7 @@ use hansa_proto::v1::pipe_request::Body;
 
 use crate::error::{Applied, Error, ErrorKind};
 
-/// Whether a request may go to the node that greeted so.
+/// Checks that a request may go to the node that sent this handshake.
 pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
     match body {
         Body::Get(it) => of_key(hello, &it.keyspace, &it.key),
@@ -38,7 +38,7 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
                 .homes
                 .iter()
                 .filter(|home| home.keyspace == it.keyspace && home.prefix != it.key_prefix);
-            // Of which part a later page is, only nodes know.
+            // Only nodes know which part a later page belongs to.
             match !it.page_token.is_empty()
                 && parts.any(|home| home.prefix.starts_with(&it.key_prefix))
             {

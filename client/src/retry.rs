@@ -12,42 +12,42 @@
 pub(crate) enum RetrySafety {
     /// Changes nothing.
     Read,
-    /// Put, delete, add or remove at level strong: deduplicated everywhere by the request id.
+    /// Put, delete, add or remove at level strong: deduplicated everywhere by the request ID.
     StrongIdempotent,
     /// Compare-and-set or increment at level strong: deduplicated too, but kept in one region.
     StrongOnce,
-    /// Put, delete, add or remove at another level: only the node that took it knows it again. So is
-    /// every write that the caller itself repeats there.
+    /// Put, delete, add or remove at another level: only the node that received it can deduplicate it. Also any write
+    /// that the application explicitly repeats at such a level.
     LocalIdempotent,
-    /// Increment at another level, or a write without a request id: never by itself.
+    /// Increment at another level, or a write without a request ID: never retried automatically.
     Once,
 }
 
 /// How an attempt ended without a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AttemptFailure {
-    /// Never left this process.
+    /// The request was never sent.
     NotSent,
-    /// Was sent; the connection broke before the answer.
+    /// The request was sent, and the connection broke before the reply.
     Broken,
-    /// Was refused, nothing applied, and another node may do better.
+    /// Rejected with nothing applied. Another node may succeed.
     RejectedByNode,
-    /// Was refused, nothing applied, and the same node may do better in a moment; another one if it
-    /// does not.
+    /// Rejected with nothing applied. The same node may succeed shortly; if it does not, the call tries another node.
     RejectedTemporarily,
-    /// Was refused, nothing applied, and the user has to wait: other nodes are not there to get round its rate.
+    /// Rejected by the user's rate limit, with nothing applied. The call must wait instead of evading the limit at
+    /// another node.
     Limited,
-    /// Was rejected for its credentials, nothing applied, and a new connection may have newer ones.
+    /// Rejected for its credentials, with nothing applied. A new connection may have newer credentials.
     Unauthenticated,
-    /// Was refused for good.
+    /// Rejected with an error that is not retried.
     RejectedPermanently,
 }
 
 impl AttemptFailure {
-    /// What a refusal that applied nothing allows, by its stable reason.
+    /// Classifies an error that applied nothing by its stable reason.
     ///
-    /// `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are for good: the caller chose the level and
-    /// the region, and is told at once that they do not go together now.
+    /// `QUORUM_UNREACHABLE` and `SESSION_UNAVAILABLE` are not retried. The caller chose the level and the region, and
+    /// learns immediately that this combination is unavailable.
     pub(crate) fn refused(reason: &str) -> AttemptFailure {
         match reason {
             "OVERLOADED" => AttemptFailure::RejectedTemporarily,
@@ -71,18 +71,18 @@ impl AttemptFailure {
 /// Where the next attempt may go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RetryTarget {
-    /// Any endpoint, another one first.
+    /// Any endpoint, starting with a different one.
     Anywhere,
     /// Endpoints of the region of the first attempt that was sent.
     SameRegion,
     /// The node of the first attempt that was sent.
     SameNode,
-    /// Nowhere.
+    /// The call is not retried.
     GiveUp,
 }
 
-/// Where to go after an attempt `ended`. `unknown` says that this attempt or an earlier one may have
-/// been applied.
+/// Returns where to retry after a failed attempt. `unknown` is true if this attempt or an earlier one may have been
+/// applied.
 pub(crate) fn next(safety: RetrySafety, ended: AttemptFailure, unknown: bool) -> RetryTarget {
     if ended == AttemptFailure::RejectedPermanently {
         return RetryTarget::GiveUp;
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_write_goes_on_only_where_it_is_known_again() {
+    fn an_interrupted_write_is_retried_only_where_it_is_deduplicated() {
         let places = [
             (RetrySafety::Read, RetryTarget::Anywhere),
             (RetrySafety::StrongIdempotent, RetryTarget::Anywhere),
@@ -117,7 +117,7 @@ mod tests {
                 place,
                 "{safety:?}"
             );
-            // A later attempt that was not sent or refused does not forget the broken one.
+            // A later attempt that was unsent or rejected does not resolve the outcome of the broken attempt.
             assert_eq!(
                 next(safety, AttemptFailure::NotSent, true),
                 place,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_left_nothing_behind_may_go_anywhere() {
+    fn an_attempt_that_applied_nothing_may_be_retried_anywhere() {
         for ended in [
             AttemptFailure::NotSent,
             AttemptFailure::RejectedByNode,
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_quorum_is_told_at_once() {
+    fn a_missing_quorum_is_not_retried() {
         let ended = AttemptFailure::refused("QUORUM_UNREACHABLE");
         assert_eq!(next(RetrySafety::Read, ended, false), RetryTarget::GiveUp);
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// What the order is made from.
+/// The properties of an endpoint that determine its rank.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     /// Position in the builder.
@@ -15,16 +15,16 @@ pub(crate) struct Candidate {
     pub(crate) home: bool,
     /// Measured round trip; `None` before the first connection.
     pub(crate) round_trip: Option<Duration>,
-    /// Failed a moment ago.
+    /// Whether the endpoint failed recently.
     pub(crate) down: bool,
     /// Its node may not have its data yet, or has left the cluster.
     pub(crate) standby: bool,
 }
 
-/// Assumed for an endpoint that was not measured yet: a far region.
+/// The round-trip time assumed for an endpoint that has not been measured: that of a distant region.
 const ROUND_TRIP_UNKNOWN: Duration = Duration::from_millis(200);
 
-/// The candidates' indices, the one to ask first in front.
+/// Returns the candidates' indices in the order in which to try them.
 pub(crate) fn order(mut candidates: Vec<Candidate>) -> Vec<usize> {
     candidates.sort_by_key(|c| {
         let round_trip = c.round_trip.unwrap_or(ROUND_TRIP_UNKNOWN);
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn home_then_near_then_named_first_and_failed_ones_last() {
+    fn endpoints_are_ordered_by_health_then_home_then_round_trip_then_position() {
         let candidates = vec![
             candidate(0, false, Some(90), false),
             candidate(1, false, Some(3), false),

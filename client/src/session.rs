@@ -10,13 +10,13 @@ use crate::error::Error;
 use crate::portable::{SessionExport, TOKEN_BYTES_MAX};
 use crate::request_ids::Lane;
 
-/// What changes from call to call.
+/// The state that each call of a session updates.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     pub(crate) lane: Lane,
-    /// The newest server clock value that its client was told before its latest call ended.
+    /// The newest server clock value that the client knew when the session's latest call ended.
     pub(crate) issued: u64,
-    /// The token of the latest reply: the servers join it with every request's.
+    /// The token from the latest reply. The server merges the request's token into it.
     pub(crate) token: Bytes,
 }
 

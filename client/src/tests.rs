@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::fake::{Cluster, Seen};
 use crate::{Builder, Client};
 
-/// Three regions, one node each; the client lives in the second.
+/// Starts three regions with one node each, and a client whose home is the second region.
 async fn three() -> (Cluster, Client) {
     let cluster = Cluster::start(&["us-east", "eu-central", "ap-northeast"]).unwrap();
     let client = builder(&cluster)
@@ -38,7 +38,7 @@ fn builder(cluster: &Cluster) -> Builder {
     })
 }
 
-/// The nodes that were asked, in order.
+/// The nodes that received requests, in order.
 fn asked(cluster: &Cluster) -> Vec<String> {
     cluster
         .seen()

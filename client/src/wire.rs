@@ -31,10 +31,10 @@ use crate::reply::{
 };
 use crate::request_ids::RequestId;
 
-/// The longest value that nodes take, bytes.
+/// The maximum length of a value that nodes accept, in bytes.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// What the SDK itself knows about a finished call.
+/// The client-side facts about a finished call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallSummary {
     pub(crate) attempts: u32,
@@ -42,7 +42,7 @@ pub(crate) struct CallSummary {
     pub(crate) request_id: Option<RequestId>,
 }
 
-/// Takes a reply apart; `None` when it is not the reply to the request.
+/// Decodes a reply. Returns `None` if the reply does not match the request.
 pub(crate) type Decode<R> = fn(ReplyBody, CallSummary) -> Option<R>;
 
 pub(crate) fn level(level: Consistency) -> v1::Level {
@@ -55,7 +55,8 @@ pub(crate) fn level(level: Consistency) -> v1::Level {
     }
 }
 
-/// Milliseconds; never more than were meant. Above its bound the server refuses it, whatever it is.
+/// Converts to whole milliseconds, rounding down. Saturating is safe, because the server rejects any value above its
+/// limit.
 fn milliseconds(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
@@ -67,8 +68,8 @@ fn max_staleness_ms(level: Consistency) -> u32 {
     }
 }
 
-/// The options that say what an answer is to be worth.
-pub(crate) fn wanted(one: Consistency, wishes: &[Wish]) -> v1::RequestOptions {
+/// Returns the request options for a consistency level or for ranked preferences.
+pub(crate) fn level_options(one: Consistency, wishes: &[Wish]) -> v1::RequestOptions {
     if wishes.is_empty() {
         return v1::RequestOptions {
             level: level(one).into(),
@@ -79,7 +80,7 @@ pub(crate) fn wanted(one: Consistency, wishes: &[Wish]) -> v1::RequestOptions {
     let wish = |wish: &Wish| v1::Wish {
         level: level(wish.level).into(),
         max_staleness_ms: max_staleness_ms(wish.level),
-        // 0 would be for ever.
+        // 0 would mean no time limit.
         within_ms: wish.within.map_or(0, |time| milliseconds(time).max(1)),
     };
     v1::RequestOptions {
@@ -89,10 +90,10 @@ pub(crate) fn wanted(one: Consistency, wishes: &[Wish]) -> v1::RequestOptions {
     }
 }
 
-/// Puts the options into a request.
+/// Sets the options of a request.
 pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOptions) {
     let place = match body {
-        // Changes have levels of their own.
+        // A change stream has its own levels.
         RequestBody::Changes(request) => {
             options.level = request.options.as_ref().map_or(0, |it| it.level);
             &mut request.options
@@ -112,7 +113,8 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         RequestBody::Members(request) => &mut request.options,
         RequestBody::Pull(request) => &mut request.options,
         RequestBody::Ack(request) => &mut request.options,
-        // To be repeated anywhere it counts as strong, which its asker needs no grant for.
+        // The client treats this request as strong so that it can be retried anywhere. The level is not sent, because
+        // the user does not need a grant for it.
         RequestBody::Consumers(request) => {
             (options.level, options.request_id) = (0, None);
             &mut request.options
@@ -122,9 +124,9 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
     *place = Some(options);
 }
 
-/// Refuses a request that no node takes, before it is sent: what is too long for one message ends the stream and with it all
-/// other calls that are under way there.
-pub(crate) fn fits(body: &RequestBody) -> Result<(), Error> {
+/// Rejects an oversized request before it is sent. An oversized message would end the stream and fail all other calls
+/// in flight on it.
+pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
     let bytes = body.encoded_len();
     if bytes <= MESSAGE_BYTES_MAX {
         return Ok(());
@@ -168,7 +170,7 @@ pub(crate) fn fits(body: &RequestBody) -> Result<(), Error> {
     Err(Error::invalid(message).with_field(field))
 }
 
-/// Puts a page token into a paged request.
+/// Sets the page token of a paged request.
 pub(crate) fn set_page_token(body: &mut RequestBody, token: Bytes) {
     match body {
         RequestBody::Scan(request) => request.page_token = token,
@@ -178,7 +180,7 @@ pub(crate) fn set_page_token(body: &mut RequestBody, token: Bytes) {
     }
 }
 
-/// Puts a page size into a paged request.
+/// Sets the page size of a paged request.
 pub(crate) fn set_page_size(body: &mut RequestBody, size: u32) {
     match body {
         RequestBody::Scan(request) => request.page_size = size,
@@ -187,21 +189,21 @@ pub(crate) fn set_page_size(body: &mut RequestBody, size: u32) {
     }
 }
 
-/// Puts a time to live into a write that can have one; whether it can.
+/// Sets the time to live of a write. Returns false if the request does not support one.
 pub(crate) fn set_ttl(body: &mut RequestBody, ttl: Duration) -> bool {
     let place = match body {
         RequestBody::Put(request) => &mut request.ttl_ms,
         RequestBody::Atomic(request) => &mut request.ttl_ms,
-        // A delete writes nothing that could end.
+        // A delete writes no value that could expire.
         RequestBody::CompareAndSet(request) if request.value.is_some() => &mut request.ttl_ms,
         _ => return false,
     };
-    // Above its bound the server refuses it, whatever it is.
+    // Saturating is safe, because the server rejects any value above its limit.
     *place = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     true
 }
 
-/// Puts what a write's caller had read into it; whether it takes that.
+/// Sets the context of a write to the etag of an earlier read. Returns false if the request does not support a context.
 pub(crate) fn set_context(body: &mut RequestBody, read: Etag) -> bool {
     let place = match body {
         RequestBody::Put(request) => &mut request.context,
@@ -212,7 +214,7 @@ pub(crate) fn set_context(body: &mut RequestBody, read: Etag) -> bool {
     true
 }
 
-/// Puts the field of a map into a request; whether it can be about one.
+/// Sets the map field of a request. Returns false if the request does not support a field.
 pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
     let place = match body {
         RequestBody::Get(request) => &mut request.field,
@@ -245,7 +247,7 @@ fn field(field: v1::Field) -> Option<Field> {
     })
 }
 
-/// When a value ends, as replies tell it.
+/// Decodes the expiration time of a value. 0 means that it never expires.
 fn expiry(expires_at_ms: u64) -> Option<SystemTime> {
     let after = Duration::from_millis(expires_at_ms);
     UNIX_EPOCH.checked_add(after).filter(|_| expires_at_ms > 0)
@@ -273,7 +275,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
     }
 }
 
-/// The server's clock as a reply tells it; 0 when it does not.
+/// Returns the server clock value in a reply, or 0 if there is none.
 pub(crate) fn server_hlc(body: &ReplyBody) -> u64 {
     match body {
         ReplyBody::Error(refusal) => refusal.server_hlc,
@@ -281,8 +283,7 @@ pub(crate) fn server_hlc(body: &ReplyBody) -> u64 {
     }
 }
 
-/// A refusal, as the server said it. A write's that does not say what was applied counts as unknown;
-/// a read never applies anything.
+/// Decodes a server error. A write's outcome is unknown unless the error states it. A read never applies anything.
 pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
     let applied = match refusal.applied() {
         _ if is_read => Applied::No,
@@ -290,7 +291,7 @@ pub(crate) fn error(refusal: v1::Error, is_read: bool) -> Error {
         v1::Applied::Maybe | v1::Applied::Unspecified => Applied::Maybe,
     };
     let code = refusal.code.unsigned_abs();
-    let kind = ErrorKind::of_refusal(code, &refusal.reason, applied);
+    let kind = ErrorKind::of_server_error(code, &refusal.reason, applied);
     let hint = match refusal.retry_after_ms {
         0 => None,
         ms => Some(Duration::from_millis(ms.into())),

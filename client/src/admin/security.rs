@@ -5,7 +5,8 @@ use hansa_proto::v1;
 use super::{Admin, ShardPages, shard_of};
 use crate::error::{Applied, Error};
 
-/// What a node's key provider may take for a rotation: it wraps and unwraps, each within 30 s.
+/// The time that a node's key provider may need for a rotation: up to 30 s to wrap a key and 30 s
+/// to unwrap it.
 const PROVIDER_TIME: std::time::Duration = std::time::Duration::from_secs(60);
 
 impl Admin {

@@ -1,4 +1,4 @@
-//! Finding the cluster's other nodes: [`Builder::discover`](crate::Builder::discover).
+//! Discovers the cluster's other nodes; see [`Builder::discover`](crate::Builder::discover).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,13 +23,13 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// The shortest interval, however many failures are reported.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// What it takes to make further endpoints.
+/// The settings and state needed to add endpoints.
 #[derive(Debug)]
 pub(super) struct Discovery {
     pub(super) certs: Option<Certs>,
     pub(super) token: TokenSource,
     pub(super) connect_timeout: Duration,
-    /// That of the newest topology seen: a node that is behind must not bring back those that have left.
+    /// The epoch of the newest topology seen. A lagging node must not bring back nodes that have left.
     pub(super) epoch: u64,
 }
 
@@ -40,7 +40,7 @@ impl Discovery {
     ///
     /// # Errors
     /// Returns the first error if no endpoint returns a topology.
-    pub(super) async fn look(&mut self, client: &Client) -> Result<(), Error> {
+    pub(super) async fn refresh(&mut self, client: &Client) -> Result<(), Error> {
         let mut candidates = candidates(client).into_iter();
         let mut requests = JoinSet::new();
         let (mut first_error, mut has_answer) = (None, false);
@@ -84,7 +84,7 @@ impl Discovery {
         let scheme = if is_secure { "https" } else { "http" };
         let url_of = |node: &NodeInfo| format!("{scheme}://{}", node.client_address);
         let known = client.all_endpoints();
-        for (region, node) in nodes(topology).filter(|(region, _)| client.may_ask(region)) {
+        for (region, node) in nodes(topology).filter(|(region, _)| client.may_use_region(region)) {
             // An application may reach a node at another address than the topology says.
             let is_named =
                 |it: &Endpoint| !it.is_discovered && it.health().node.as_ref() == Some(&node.name);
@@ -128,9 +128,9 @@ impl Discovery {
         Ok(())
     }
 
-    /// Repeats [`look`](Discovery::look) on a timer and on request, until the client is dropped.
-    /// `outcome` is the result of the first look.
-    pub(super) async fn keep(
+    /// Repeats [`refresh`](Discovery::refresh) on a timer and on request, until the client is dropped.
+    /// `outcome` is the result of the first refresh.
+    pub(super) async fn run(
         mut self,
         client: Weak<ClientState>,
         shared: Arc<SharedEndpointState>,
@@ -154,7 +154,7 @@ impl Discovery {
             let Some(client) = client.upgrade().map(Client) else {
                 return;
             };
-            outcome = self.look(&client).await;
+            outcome = self.refresh(&client).await;
         }
     }
 }

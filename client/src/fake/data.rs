@@ -38,7 +38,7 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A refusal: gRPC code and stable reason.
+/// An error with its gRPC code and stable reason.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Rejection {
     pub(super) code: i32,
@@ -62,9 +62,9 @@ fn refused(code: i32, reason: &'static str, message: &'static str) -> Rejection 
     }
 }
 
-/// Refuses a request id as a real node does: one that names nothing, and a repetition whose first
-/// attempt had another level or, below strong, went to another node. `node` and `level` are where
-/// and at which level it is served.
+/// Validates a request ID as a real node does. Rejects an incomplete ID, and a retry whose first
+/// attempt had another level or, at levels other than strong, went to another node. `node` and
+/// `level` describe this attempt.
 pub(super) fn check_request_id(
     id: &v1::RequestId,
     nodes: &[String],
@@ -95,7 +95,7 @@ pub(super) fn check_request_id(
     Ok(())
 }
 
-/// A level as it is served: every keyspace here is eventual unless a request says otherwise.
+/// Resolves the default level, which is eventual for every keyspace of the fake.
 pub(super) fn or_default(level: v1::Level) -> v1::Level {
     match level {
         v1::Level::Unspecified => v1::Level::Eventual,
@@ -106,7 +106,7 @@ pub(super) fn or_default(level: v1::Level) -> v1::Level {
 #[derive(Debug, Default)]
 pub(super) struct FakeStore {
     rows: BTreeMap<RowKey, StoredRow>,
-    /// Rises with every write.
+    /// Increases with every write.
     pub(super) version: u64,
     pub(super) executed: u64,
     /// The time to live of keyspaces, in milliseconds.
@@ -143,7 +143,7 @@ fn check(keyspace: &str, types: &[&str]) -> Result<(), Rejection> {
 }
 
 impl FakeStore {
-    /// Executes a request, or answers it from memory, and puts the header into the reply.
+    /// Executes a request or returns its recorded reply, and sets the reply's header.
     pub(super) fn answer(
         &mut self,
         request: &Request,
@@ -211,7 +211,7 @@ impl FakeStore {
                 check(&r.keyspace, &["register"])?;
                 let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
                 let etag = self.write(name.clone(), Some(RowValue::Bytes(r.value.clone())));
-                self.end_after(&name, r.ttl_ms);
+                self.expire_after(&name, r.ttl_ms);
                 Ok(Reply::Put(v1::PutReply { header: None, etag }))
             }
             Request::Delete(r) => {
@@ -262,8 +262,8 @@ impl FakeStore {
         etag(version)
     }
 
-    /// What was just written ends after this time; 0 = never.
-    fn end_after(&mut self, name: &RowKey, ttl_ms: u64) {
+    /// Sets the time to live of a row that was just written. With 0, the row never expires.
+    fn expire_after(&mut self, name: &RowKey, ttl_ms: u64) {
         if let Some(stored) = self.rows.get_mut(name).filter(|_| ttl_ms > 0) {
             stored.expires_at_ms = now_ms().saturating_add(ttl_ms);
         }
@@ -335,7 +335,7 @@ impl FakeStore {
             });
         }
         let etag = self.write(name.clone(), r.value.clone().map(RowValue::Bytes));
-        self.end_after(&name, r.ttl_ms);
+        self.expire_after(&name, r.ttl_ms);
         let header = None;
         Ok(Reply::CompareAndSet(v1::CompareAndSetReply {
             header,
@@ -388,12 +388,12 @@ impl FakeStore {
         }))
     }
 
-    /// One change after the other; the first that is refused takes back those before it.
+    /// Applies the changes in order. If one is rejected, the earlier changes are rolled back.
     fn atomic(&mut self, r: &v1::AtomicRequest) -> Result<Reply, Rejection> {
         let (rows, executed) = (self.rows.clone(), self.executed);
         for change in &r.changes {
             let nothing = || refused(3, "INVALID", "changes: each change needs an operation");
-            let request = alone(r, change).ok_or_else(nothing);
+            let request = single_request(r, change).ok_or_else(nothing);
             if let Err(refused) = request.and_then(|request| self.execute(&request)) {
                 (self.rows, self.executed) = (rows, executed);
                 return Err(refused);
@@ -485,8 +485,8 @@ impl FakeStore {
     }
 }
 
-/// One change of several as a request of its own.
-fn alone(r: &v1::AtomicRequest, change: &v1::AtomicChange) -> Option<Request> {
+/// Converts one change of an atomic write to a separate request.
+fn single_request(r: &v1::AtomicRequest, change: &v1::AtomicChange) -> Option<Request> {
     use v1::atomic_change::Change;
     use v1::update_request::Change as Update;
     let (keyspace, key, sort) = (r.keyspace.clone(), r.key.clone(), change.sort.clone());
@@ -582,7 +582,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repetition_is_held_against_its_first_attempt() {
+    fn a_retry_is_checked_against_its_first_attempt() {
         use v1::Level::{Eventual, Session, Strong, Unspecified};
         let nodes = ["a-1".to_owned(), "b-1".to_owned()];
         let refusal = |first_node: &str, first_level: v1::Level, level| {
@@ -597,7 +597,7 @@ mod tests {
             let refused = check_request_id(&id, &nodes, "a-1", level).err()?;
             Some((refused.reason, refused.applied))
         };
-        // As with the level of the request: none named is the default.
+        // As in the request itself, an unspecified level means the default level.
         assert_eq!(refusal("a-1", Unspecified, Eventual), None);
         assert_eq!(refusal("a-1", Eventual, Eventual), None);
         assert_eq!(refusal("b-1", Strong, Strong), None);

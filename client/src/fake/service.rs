@@ -24,7 +24,7 @@ use super::data::{Rejection, check_request_id, or_default};
 use super::{ClusterState, Fault, Seen, lock};
 
 const CLUSTER: &str = "fake";
-/// Where the pretended server clock starts, any number but 0; every write moves it on by 1.
+/// The initial value of the fake server clock. It must not be 0. Every write adds 1.
 const HLC: u64 = 1 << 16;
 
 #[derive(Clone, Debug)]
@@ -39,8 +39,8 @@ type Outbox = mpsc::Sender<Result<v1::PipeReply, Status>>;
 
 impl Service {
     pub(super) async fn serve(self, listener: TcpListener) {
-        // The runtime's end is the server's end; an error of the listener ends it as well, and the
-        // test sees a node that does not answer.
+        // The server stops with its runtime. A listener error also stops it, and the test then sees
+        // a node that does not respond.
         let _ = tonic::transport::Server::builder()
             .add_service(KvServer::new(self.clone()))
             .add_service(AdminServer::new(self))
@@ -91,8 +91,8 @@ impl Service {
         lock(&self.faults).pop_front()
     }
 
-    /// One request after the other; only `Delay` and `Silence` let others pass.
-    async fn converse(
+    /// Serves requests in order. Only `Delay` and `Silence` let later requests overtake.
+    async fn serve_pipe(
         self,
         mut requests: Streaming<v1::PipeRequest>,
         authorization: String,
@@ -178,7 +178,7 @@ impl Service {
 
     fn answer(&self, body: &Request) -> Reply {
         let options = options(body);
-        // It knows every answer at once, so that the first wish is always granted.
+        // The fake can answer at any level immediately, so it always meets the first preference.
         let granted = options.wishes.first();
         let level = or_default(granted.map_or(options.level(), v1::Wish::level));
         let strong = level == v1::Level::Strong;
@@ -326,7 +326,7 @@ macro_rules! kv {
             ) -> Result<Response<Self::PipeStream>, Status> {
                 let (outbox, replies) = mpsc::channel(64);
                 let header = authorization(&request).to_owned();
-                tokio::spawn(self.clone().converse(request.into_inner(), header, outbox));
+                tokio::spawn(self.clone().serve_pipe(request.into_inner(), header, outbox));
                 Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
             }
 
@@ -410,7 +410,7 @@ impl Admin for Service {
         Ok(Response::new(v1::DigestReply::default()))
     }
 
-    /// Its nodes share their data: nothing is ever written past each other.
+    /// The nodes share their data, so writes never conflict.
     async fn conflicts(
         &self,
         _: tonic::Request<v1::ConflictsRequest>,

@@ -134,7 +134,7 @@ pub struct ChangePage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Handle {
     pub(crate) text: String,
-    /// Only the node that handed it out knows it.
+    /// The node that issued the handle. No other node recognizes it.
     pub(crate) node: String,
 }
 

@@ -10,7 +10,7 @@ const SHORT: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(2);
 
 #[tokio::test]
-async fn a_silent_write_ends_at_its_deadline_as_unknown_and_a_read_as_not_applied() {
+async fn an_unanswered_write_times_out_as_unknown_and_a_read_as_not_applied() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Silence);
     cluster.nodes[1].fault(Fault::Silence);
@@ -36,7 +36,7 @@ async fn a_silent_write_ends_at_its_deadline_as_unknown_and_a_read_as_not_applie
 }
 
 #[tokio::test]
-async fn an_address_that_takes_connections_and_says_nothing_cannot_hang_a_call() {
+async fn an_endpoint_that_accepts_connections_but_never_responds_cannot_hang_a_call() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let client = Client::builder()
@@ -79,7 +79,7 @@ async fn building_takes_one_connect_timeout_at_most() {
 }
 
 #[tokio::test]
-async fn a_session_whose_call_was_dropped_goes_on() {
+async fn a_session_stays_usable_after_a_call_is_dropped() {
     let (cluster, client) = three().await;
     let session = client.session();
     cluster.nodes[1].fault(Fault::Silence);

@@ -84,7 +84,7 @@ async fn a_lock_has_one_holder_at_a_time_and_rising_fences() {
 }
 
 #[tokio::test]
-async fn a_lock_is_taken_over_from_an_own_attempt_with_an_unknown_outcome() {
+async fn a_client_takes_over_a_lock_from_its_own_attempt_with_an_unknown_outcome() {
     let cluster = Cluster::start(&["eu-central"]).unwrap();
     let builder = builder(&cluster).deadline(Duration::from_millis(300));
     let client = builder.build().await.unwrap();

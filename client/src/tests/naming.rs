@@ -1,4 +1,4 @@
-//! Request ids are shown, can be left out, and a write can be repeated under them.
+//! Request IDs are reported, can be omitted, and can be used to repeat a write.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const LEVELS: [Consistency; 4] = [
     Consistency::Strong,
 ];
 
-/// The request id as a node saw it.
+/// The request ID that a node received.
 fn id_of(seen: &Seen) -> Option<RequestId> {
     seen.request_id.map(|(session, seq, _)| RequestId {
         session,
@@ -33,13 +33,13 @@ fn refuse(applied: Applied) -> Fault {
     }
 }
 
-/// Writes that may not be executed twice.
+/// A write that must not be executed twice.
 fn increment(client: &Client) -> Call<Written> {
     client.increment("stock", "k", 5)
 }
 
 #[tokio::test]
-async fn a_reply_and_an_error_say_the_request_id_of_their_attempts() {
+async fn replies_and_errors_report_the_request_id_of_their_attempts() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let put = client.put("profiles", "k", "v").await.unwrap();
@@ -62,7 +62,7 @@ async fn a_reply_and_an_error_say_the_request_id_of_their_attempts() {
 }
 
 #[tokio::test]
-async fn an_error_of_unknown_outcome_says_what_to_repeat_it_by() {
+async fn an_error_with_an_unknown_outcome_identifies_the_write_to_repeat() {
     for level in LEVELS {
         for fault in [Fault::BreakAfter, Fault::Silence, refuse(Applied::Maybe)] {
             let (cluster, client) = three().await;
@@ -103,7 +103,7 @@ async fn the_session_of_a_write_with_an_unknown_outcome_is_not_reused() {
 }
 
 #[tokio::test]
-async fn a_call_that_reached_nobody_has_no_request_id() {
+async fn a_call_that_reached_no_node_has_no_request_id() {
     let mut cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
     cluster.nodes.iter_mut().for_each(Node::stop);
     let client = builder(&cluster).build().await.unwrap();
@@ -114,7 +114,7 @@ async fn a_call_that_reached_nobody_has_no_request_id() {
 }
 
 #[tokio::test]
-async fn without_a_request_id_what_may_be_applied_is_not_tried_again() {
+async fn a_write_without_a_request_id_is_not_retried_if_it_may_have_been_applied() {
     for level in LEVELS {
         for fault in [Fault::BreakBefore, Fault::BreakAfter] {
             let (cluster, client) = three().await;
@@ -133,7 +133,7 @@ async fn without_a_request_id_what_may_be_applied_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn without_a_request_id_what_left_nothing_behind_is_tried_elsewhere() {
+async fn a_write_without_a_request_id_is_retried_elsewhere_if_nothing_was_applied() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Refuse {
         reason: "SHUTTING_DOWN",
@@ -149,7 +149,7 @@ async fn without_a_request_id_what_left_nothing_behind_is_tried_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_write_without_a_request_id_uses_up_no_number_of_its_session() {
+async fn a_write_without_a_request_id_does_not_use_a_sequence_number() {
     let (cluster, client) = three().await;
     let session = client.session();
     session.put("profiles", "k", "1").await.unwrap();
@@ -190,13 +190,13 @@ async fn a_strong_write_is_repeated_by_another_process_elsewhere_and_counts_once
 }
 
 #[tokio::test]
-async fn a_local_write_is_repeated_at_the_node_that_took_it() {
+async fn a_local_write_is_repeated_at_the_node_that_received_it() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let call = increment(&client).level(Consistency::Eventual);
     let error = call.await.unwrap_err();
     let before = error.unfinished().unwrap();
-    // This one lives elsewhere, but knows that node.
+    // This client has another home region, but has an endpoint for that node.
     let later = builder(&cluster).region("us-east").build().await.unwrap();
     cluster.nodes[1].fault(Fault::BreakBefore);
     let written = increment(&later).repeat(before).await.unwrap();
@@ -211,7 +211,7 @@ async fn a_local_write_is_repeated_at_the_node_that_took_it() {
 }
 
 #[tokio::test]
-async fn where_nothing_leads_to_that_node_any_other_says_that_it_does_not_know() {
+async fn a_repeated_local_write_has_an_unknown_outcome_at_another_node() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let call = increment(&client).level(Consistency::Eventual);
@@ -225,7 +225,7 @@ async fn where_nothing_leads_to_that_node_any_other_says_that_it_does_not_know()
 }
 
 #[tokio::test]
-async fn whatever_a_repetition_is_told_its_write_may_have_been_applied() {
+async fn a_rejected_repetition_reports_that_the_write_may_have_been_applied() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(refuse(Applied::Maybe));
     let call = increment(&client).level(Consistency::Strong);
@@ -256,7 +256,7 @@ async fn whatever_a_repetition_is_told_its_write_may_have_been_applied() {
 }
 
 #[tokio::test]
-async fn a_repetition_takes_no_number_of_its_session() {
+async fn a_repetition_does_not_use_a_new_sequence_number() {
     let (cluster, client) = three().await;
     let session = client.session();
     let strong = || {
@@ -278,17 +278,17 @@ async fn a_repetition_takes_no_number_of_its_session() {
 }
 
 #[tokio::test]
-async fn a_strong_condition_that_did_not_hold_is_the_outcome_of_every_attempt() {
+async fn a_failed_strong_condition_is_the_outcome_of_every_attempt() {
     let (cluster, client) = three().await;
     client.put("profiles", "k", "v").await.unwrap();
     let cas = || client.cas("profiles", "k", Expect::Absent, Some("w".into()));
-    // Inside of a call.
+    // An automatic retry within one call.
     cluster.nodes[1].fault(Fault::BreakBefore);
     let error = cas().await.unwrap_err();
     assert_eq!((error.kind(), error.attempts()), (ErrorKind::Conflict, 2));
     assert_eq!((error.applied(), error.unfinished()), (Applied::No, None));
     assert!(error.etag().is_some());
-    // And of one that is repeated.
+    // An explicit repetition of a call.
     cluster.nodes[1].fault(refuse(Applied::Maybe));
     let before = cas().await.unwrap_err().unfinished().unwrap().clone();
     let error = cas().repeat(&before).await.unwrap_err();

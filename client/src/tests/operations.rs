@@ -8,7 +8,7 @@ use crate::fake::{Cluster, Fault};
 use crate::{Applied, Atomic, Consistency, ErrorKind, Etag, Expect, Value};
 
 #[tokio::test]
-async fn registers_counters_and_sets_do_what_they_say() {
+async fn registers_counters_and_sets_support_their_basic_operations() {
     let (_cluster, client) = three().await;
     let absent = client.get("profiles", "alice").await.unwrap();
     assert_eq!(absent.found.value, None);
@@ -81,7 +81,7 @@ async fn several_rows_change_together_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_value_may_end_and_says_when() {
+async fn a_value_with_a_ttl_reports_its_expiration_time() {
     let (cluster, client) = three().await;
     let minute = Duration::from_secs(60);
     let before = SystemTime::now();
@@ -91,7 +91,7 @@ async fn a_value_may_end_and_says_when() {
     client.put("profiles", "name", "Visby").await.unwrap();
     let got = client.get("profiles", "lock").await.unwrap();
     let ends = got.found.expires_at.unwrap();
-    // Replies tell it in whole milliseconds.
+    // Replies report the expiration time in whole milliseconds.
     let earliest = before + minute - Duration::from_millis(1);
     assert!(earliest <= ends && ends <= SystemTime::now() + minute);
     let rows = client.scan("profiles").await.unwrap().rows;
@@ -117,7 +117,7 @@ async fn a_value_may_end_and_says_when() {
 }
 
 #[tokio::test]
-async fn compare_and_set_is_strong_and_tells_the_current_version() {
+async fn compare_and_set_is_strong_and_reports_the_current_version() {
     let (cluster, client) = three().await;
     let value = Some(Bytes::from("1"));
     let first = client
@@ -189,7 +189,7 @@ async fn every_reply_has_a_receipt() {
 }
 
 #[tokio::test]
-async fn wrong_requests_are_refused_with_a_reason() {
+async fn invalid_requests_are_rejected_with_a_reason() {
     let (_cluster, client) = three().await;
     let error = client.get("nowhere", "k").await.unwrap_err();
     assert_eq!(
@@ -207,7 +207,7 @@ async fn wrong_requests_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_refused_by_name_and_disturbs_nobody() {
+async fn an_oversized_request_is_rejected_by_field_without_affecting_other_calls() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Delay(Duration::from_millis(300)));
     let beside = tokio::spawn(client.increment("stock", "k", 1).into_future());

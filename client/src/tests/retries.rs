@@ -1,4 +1,4 @@
-//! A call is never executed twice, and never forgotten silently.
+//! A call is never executed twice, and an unknown outcome is always reported.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ fn refuse(reason: &'static str, code: i32, applied: Applied) -> Fault {
 }
 
 #[tokio::test]
-async fn a_broken_read_runs_elsewhere() {
+async fn an_interrupted_read_is_retried_at_another_node() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakBefore);
     let got = client.get("profiles", "k").await.unwrap();
@@ -26,7 +26,7 @@ async fn a_broken_read_runs_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_broken_eventual_or_default_put_runs_again_on_the_same_node_under_its_name() {
+async fn an_interrupted_eventual_or_default_put_is_retried_at_the_same_node_with_the_same_id() {
     let levels = [Consistency::Eventual, Consistency::KeyspaceDefault];
     let faults = [Fault::BreakBefore, Fault::BreakAfter];
     let cases = levels.map(|level| faults.clone().map(|fault| (level, fault)));
@@ -46,7 +46,7 @@ async fn a_broken_eventual_or_default_put_runs_again_on_the_same_node_under_its_
 }
 
 #[tokio::test]
-async fn a_broken_eventual_put_waits_for_its_node_to_come_back() {
+async fn an_interrupted_eventual_put_waits_for_its_node_to_come_back() {
     let (mut cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let put = tokio::spawn({
@@ -65,7 +65,7 @@ async fn a_broken_eventual_put_waits_for_its_node_to_come_back() {
 }
 
 #[tokio::test]
-async fn a_broken_eventual_increment_is_given_back_as_unknown() {
+async fn an_interrupted_eventual_increment_reports_an_unknown_outcome() {
     for level in [
         Consistency::Eventual,
         Consistency::Session,
@@ -88,7 +88,7 @@ async fn a_broken_eventual_increment_is_given_back_as_unknown() {
 }
 
 #[tokio::test]
-async fn a_broken_strong_put_runs_anywhere_and_once() {
+async fn an_interrupted_strong_put_is_retried_anywhere_and_runs_once() {
     let (mut cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let put = client
@@ -103,7 +103,7 @@ async fn a_broken_strong_put_runs_anywhere_and_once() {
 }
 
 #[tokio::test]
-async fn a_broken_strong_increment_stays_in_its_region_and_runs_once() {
+async fn an_interrupted_strong_increment_stays_in_its_region_and_runs_once() {
     let cluster = Cluster::start(&["us-east", "eu-central", "eu-central"]).unwrap();
     let client = builder(&cluster)
         .region("eu-central")
@@ -128,7 +128,7 @@ async fn a_broken_strong_increment_stays_in_its_region_and_runs_once() {
 }
 
 #[tokio::test]
-async fn a_broken_compare_and_set_never_crosses_regions_by_itself() {
+async fn an_interrupted_compare_and_set_is_never_retried_in_another_region() {
     let (mut cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let value = Some(Bytes::from("v"));
@@ -140,7 +140,7 @@ async fn a_broken_compare_and_set_never_crosses_regions_by_itself() {
     super::until(|| cluster.executed() == 1).await;
     cluster.nodes[1].stop();
     match call.await.unwrap() {
-        // It came again before the node was gone, and was answered from memory.
+        // The retry arrived before the node stopped, and got the recorded outcome.
         Ok(written) => assert_eq!(written.receipt.served_by, "eu-central-1"),
         Err(error) => assert_eq!(error.applied(), Applied::Maybe),
     }
@@ -149,7 +149,7 @@ async fn a_broken_compare_and_set_never_crosses_regions_by_itself() {
 }
 
 #[tokio::test]
-async fn what_was_refused_with_nothing_applied_may_run_anywhere() {
+async fn a_write_rejected_with_nothing_applied_may_be_retried_anywhere() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(refuse("AWAITING_READMISSION", 14, Applied::No));
     let done = client.increment("stock", "k", 1).await.unwrap();
@@ -165,7 +165,7 @@ async fn what_was_refused_with_nothing_applied_may_run_anywhere() {
 }
 
 #[tokio::test]
-async fn a_node_with_a_wrong_clock_is_left_and_the_request_is_not_blamed() {
+async fn a_wrong_node_clock_causes_failover_and_is_not_reported_as_an_invalid_request() {
     let (cluster, client) = three().await;
     // The code that servers use: FAILED_PRECONDITION.
     let wrong = || refuse("CLOCK_OUT_OF_BOUNDS", 9, Applied::No);
@@ -196,7 +196,7 @@ async fn a_strong_stream_tries_another_region_after_a_missing_quorum() {
 }
 
 #[tokio::test]
-async fn a_missing_quorum_and_an_unknown_outcome_are_given_back_at_once() {
+async fn a_missing_quorum_and_an_unknown_outcome_are_returned_immediately() {
     let (cluster, client) = three().await;
     for (reason, applied, kind) in [
         ("QUORUM_UNREACHABLE", Applied::No, ErrorKind::Unavailable),
@@ -217,7 +217,7 @@ async fn a_missing_quorum_and_an_unknown_outcome_are_given_back_at_once() {
 }
 
 #[tokio::test]
-async fn a_refusal_after_a_broken_attempt_does_not_make_it_surely_not_applied() {
+async fn a_rejection_after_an_interrupted_attempt_leaves_the_outcome_unknown() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     for node in &cluster.nodes {
@@ -233,7 +233,7 @@ async fn a_refusal_after_a_broken_attempt_does_not_make_it_surely_not_applied() 
 }
 
 #[tokio::test]
-async fn after_an_unknown_outcome_the_next_request_names_a_newer_clock() {
+async fn the_request_after_an_unknown_outcome_carries_a_newer_clock_value() {
     let (cluster, client) = three().await;
     let other = builder(&cluster).build().await.unwrap();
     let newest = || cluster.seen().last().map(|seen| seen.issued_hlc);
@@ -246,14 +246,15 @@ async fn after_an_unknown_outcome_the_next_request_names_a_newer_clock() {
         let error = write.clone().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Indeterminate);
         let refused = newest();
-        // Servers refuse what is older than they remember: with the same value, for ever.
+        // Servers reject a clock value that is older than their records, so the same value would
+        // fail forever.
         write.await.unwrap();
         assert!(newest() >= refused.map(|hlc| hlc + 5), "round {round}");
     }
 }
 
 #[tokio::test]
-async fn writes_at_the_same_time_have_names_of_different_sessions() {
+async fn concurrent_writes_use_different_session_ids() {
     let (cluster, client) = three().await;
     let hold = Fault::Delay(std::time::Duration::from_millis(50));
     (0..8).for_each(|_| cluster.nodes[1].fault(hold.clone()));
@@ -271,7 +272,7 @@ async fn writes_at_the_same_time_have_names_of_different_sessions() {
     sessions.sort_unstable();
     sessions.dedup();
     assert_eq!(sessions.len(), 8);
-    // And one after the other reuses them: servers remember a bounded number.
+    // Sequential writes reuse these sessions, because servers track a bounded number of sessions.
     client.increment("stock", "k", 1).await.unwrap();
     let last = cluster.seen().last().unwrap().request_id.unwrap();
     assert!(sessions.contains(&last.0) && last.1 == 2);

@@ -14,7 +14,7 @@ fn refuse(reason: &'static str, code: i32) -> Fault {
 }
 
 #[tokio::test]
-async fn the_home_region_is_asked_first() {
+async fn the_home_region_is_tried_first() {
     let (cluster, client) = three().await;
     for _ in 0..3 {
         client.get("profiles", "k").await.unwrap();
@@ -37,7 +37,7 @@ async fn the_other_regions_are_measured_too() {
 }
 
 #[tokio::test]
-async fn a_client_that_stays_home_connects_nowhere_else() {
+async fn a_region_restricted_client_does_not_connect_to_other_regions() {
     let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
     let elsewhere = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", elsewhere.local_addr().unwrap());
@@ -61,7 +61,7 @@ async fn calls_fail_over_and_come_back() {
     let got = client.get("profiles", "k").await.unwrap();
     assert_ne!(got.receipt.served_in, "eu-central");
     cluster.nodes[1].restart().unwrap();
-    // Noticed in the background: no call pays for it.
+    // The client notices the recovery in the background, so no call is delayed.
     until(|| client.endpoints()[0].region.as_deref() == Some("eu-central")).await;
     let got = client.get("profiles", "k").await.unwrap();
     assert_eq!(got.receipt.served_in, "eu-central");
@@ -84,7 +84,7 @@ async fn a_second_node_of_the_region_comes_before_other_regions() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_told_soon_and_as_not_applied() {
+async fn an_unreachable_cluster_is_reported_quickly_as_not_applied() {
     let (mut cluster, client) = three().await;
     cluster.nodes.iter_mut().for_each(|node| node.stop());
     let error = client
@@ -92,7 +92,7 @@ async fn nobody_there_is_told_soon_and_as_not_applied() {
         .deadline(Duration::from_secs(1))
         .await
         .unwrap_err();
-    // The first write may have met the end of the old connection.
+    // The first write may have been sent on the old connection as it closed.
     if error.kind() != ErrorKind::Indeterminate {
         assert_eq!(
             (error.kind(), error.applied()),
@@ -112,7 +112,7 @@ async fn nobody_there_is_told_soon_and_as_not_applied() {
 }
 
 #[tokio::test]
-async fn a_client_may_be_told_to_stay_home() {
+async fn a_client_can_be_restricted_to_its_home_region() {
     let mut cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
     let builder = builder(&cluster).region("eu-central").stay_in_region();
     let client = builder.build().await.unwrap();
@@ -129,7 +129,7 @@ async fn a_client_may_be_told_to_stay_home() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_elsewhere_is_refused() {
+async fn an_endpoint_in_the_wrong_region_is_rejected() {
     let cluster = Cluster::start(&["us-east"]).unwrap();
     let url = cluster.nodes[0].url();
     let client = Client::builder()
@@ -146,7 +146,7 @@ async fn an_endpoint_that_is_elsewhere_is_refused() {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_refused() {
+async fn invalid_settings_are_rejected() {
     let with = |url: &str| Client::builder().endpoint_anywhere(url);
     for builder in [
         Client::builder(),
@@ -165,7 +165,7 @@ async fn settings_that_cannot_work_are_refused() {
 }
 
 #[tokio::test]
-async fn an_overloaded_node_is_asked_again_after_its_hint() {
+async fn an_overloaded_node_is_retried_after_its_suggested_delay() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Refuse {
         reason: "OVERLOADED",
@@ -181,7 +181,7 @@ async fn an_overloaded_node_is_asked_again_after_its_hint() {
 }
 
 #[tokio::test]
-async fn a_node_that_stays_overloaded_is_left_for_another_one() {
+async fn a_call_fails_over_if_its_node_stays_overloaded() {
     let (cluster, client) = three().await;
     (0..3).for_each(|_| cluster.nodes[1].fault(refuse("OVERLOADED", 8)));
     client.increment("stock", "k", 1).await.unwrap();
@@ -192,7 +192,7 @@ async fn a_node_that_stays_overloaded_is_left_for_another_one() {
 }
 
 #[tokio::test]
-async fn overload_everywhere_is_told_after_every_node_was_asked() {
+async fn overload_is_reported_after_every_node_was_tried() {
     let (cluster, client) = three().await;
     for node in &cluster.nodes {
         (0..3).for_each(|_| node.fault(refuse("OVERLOADED", 8)));
@@ -202,12 +202,12 @@ async fn overload_everywhere_is_told_after_every_node_was_asked() {
         (error.reason(), error.applied()),
         ("OVERLOADED", Applied::No)
     );
-    // The others are not asked again and again: that would make it worse.
+    // The other nodes are tried only once, because more retries would worsen the overload.
     assert_eq!(error.attempts(), 5);
 }
 
 #[tokio::test]
-async fn a_node_that_can_not_serve_is_left_at_once() {
+async fn a_call_fails_over_immediately_if_its_node_cannot_serve() {
     for reason in ["STORE_FAILED", "SHUTTING_DOWN"] {
         let (cluster, client) = three().await;
         cluster.nodes[1].fault(refuse(reason, 14));
@@ -219,7 +219,7 @@ async fn a_node_that_can_not_serve_is_left_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_can_not_serve_does_not_make_a_client_leave_home() {
+async fn a_region_restricted_client_does_not_fail_over_if_its_node_cannot_serve() {
     for reason in ["STORE_FAILED", "SHUTTING_DOWN", "OVERLOADED"] {
         let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
         let builder = builder(&cluster).region("eu-central").stay_in_region();
@@ -232,7 +232,7 @@ async fn a_node_that_can_not_serve_does_not_make_a_client_leave_home() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_turns_out_to_be_elsewhere_gets_no_request_of_a_client_that_stays_home() {
+async fn a_region_restricted_client_skips_an_endpoint_that_reports_another_region() {
     let mut cluster = Cluster::start(&["us-east"]).unwrap();
     let url = cluster.nodes[0].url();
     cluster.nodes[0].stop();
@@ -244,7 +244,7 @@ async fn an_endpoint_that_turns_out_to_be_elsewhere_gets_no_request_of_a_client_
         .await
         .unwrap();
     cluster.nodes[0].restart().unwrap();
-    // The first call may be the one that learns the region, the second one is not.
+    // The first call may learn the endpoint's region. The second call already knows it.
     for _ in 0..2 {
         let error = client.increment("stock", "k", 1).await.unwrap_err();
         assert_eq!(
@@ -255,7 +255,8 @@ async fn an_endpoint_that_turns_out_to_be_elsewhere_gets_no_request_of_a_client_
     assert_eq!(cluster.seen(), []);
 }
 
-/// An address that leads to the one node for the first connection and to the other from then on.
+/// Starts a proxy that forwards the first connection to `first` and all later connections to
+/// `then`.
 async fn moving(first: &str, then: &str) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -272,7 +273,7 @@ async fn moving(first: &str, then: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_address_that_moved_to_another_region_gets_no_repetition_and_hides_no_write() {
+async fn an_address_that_moved_to_another_region_gets_no_retry_and_the_outcome_stays_unknown() {
     for stays_home in [true, false] {
         let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
         let url = moving(&cluster.nodes[1].url(), &cluster.nodes[0].url()).await;
@@ -295,14 +296,14 @@ async fn an_address_that_moved_to_another_region_gets_no_repetition_and_hides_no
     }
 }
 
-/// Says these bytes to everybody who connects.
+/// Starts a server that sends these bytes on every connection.
 async fn says(bytes: &'static [u8]) -> String {
     use tokio::io::AsyncWriteExt as _;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            // It may have hung up already.
+            // The client may have closed the connection already.
             let _ = stream.write_all(bytes).await;
         }
     });
@@ -310,7 +311,7 @@ async fn says(bytes: &'static [u8]) -> String {
 }
 
 #[tokio::test]
-async fn what_is_no_node_is_named_with_what_it_answered() {
+async fn an_endpoint_that_is_not_a_node_is_reported_with_its_response() {
     let rubbish = says(b"SSH-2.0-none\r\n").await;
     let page = says(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
     let client = Client::builder()
@@ -328,7 +329,7 @@ async fn what_is_no_node_is_named_with_what_it_answered() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_never_greets_is_named_at_the_deadline() {
+async fn an_endpoint_that_never_sends_a_handshake_is_named_in_the_timeout_error() {
     let mute = says(b"").await;
     let client = Client::builder()
         .endpoint_anywhere(mute.clone())
@@ -346,13 +347,13 @@ async fn an_endpoint_that_never_greets_is_named_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_read_asks_another_endpoint_while_the_first_says_nothing() {
+async fn a_read_is_hedged_if_the_first_endpoint_does_not_respond() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Silence);
     let got = client.get("profiles", "k").await.unwrap();
     assert_ne!(got.receipt.served_in, "eu-central");
     assert_eq!((got.receipt.attempts, asked(&cluster).len()), (2, 2));
-    // Nobody else waits for it, and it is not forgotten.
+    // Later reads avoid the silent endpoint, which stays marked as silent.
     let got = client.get("profiles", "k").await.unwrap();
     assert_ne!(got.receipt.served_in, "eu-central");
     assert_eq!(got.receipt.attempts, 1);
@@ -372,7 +373,7 @@ async fn a_slow_endpoint_comes_first_again_when_it_has_answered() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_hangs_keeps_nobody_from_beginning() {
+async fn a_hung_endpoint_does_not_delay_building_a_client() {
     let cluster = Cluster::start(&["us-east", "eu-central"]).unwrap();
     let hanging = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", hanging.local_addr().unwrap());
@@ -386,7 +387,7 @@ async fn an_endpoint_that_hangs_keeps_nobody_from_beginning() {
 }
 
 #[tokio::test]
-async fn a_write_is_never_asked_twice_while_it_waits() {
+async fn a_write_is_never_hedged() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::Delay(Duration::from_secs(1)));
     client.put("profiles", "k", "v").await.unwrap();

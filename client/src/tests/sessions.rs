@@ -22,7 +22,7 @@ async fn a_session_carries_its_token_from_call_to_call_and_node_to_node() {
 }
 
 #[tokio::test]
-async fn a_call_that_only_waited_for_its_session_blames_no_endpoint() {
+async fn a_timeout_while_waiting_for_the_session_does_not_blame_an_endpoint() {
     let (cluster, client) = three().await;
     let session = client.session();
     cluster.nodes[1].fault(Fault::Delay(Duration::from_secs(2)));
@@ -65,7 +65,7 @@ async fn a_session_runs_its_calls_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn an_exported_session_goes_on_elsewhere_with_new_numbers() {
+async fn an_exported_session_resumes_elsewhere_with_new_sequence_numbers() {
     let (cluster, client) = three().await;
     let session = client.session();
     session.put("profiles", "k", "1").await.unwrap();
@@ -83,12 +83,12 @@ async fn an_exported_session_goes_on_elsewhere_with_new_numbers() {
 }
 
 #[tokio::test]
-async fn an_export_ahead_leaves_numbers_out() {
+async fn export_ahead_skips_sequence_numbers() {
     let (cluster, client) = three().await;
     let session = client.session();
     let ahead = session.export_ahead(10).await;
     session.put("profiles", "k", "1").await.unwrap();
-    // The process died here; the next one resumes what was stored before.
+    // The process crashes here, and the next process resumes the stored export.
     client
         .resume(&ahead)
         .unwrap()
@@ -103,7 +103,7 @@ async fn an_export_ahead_leaves_numbers_out() {
 }
 
 #[tokio::test]
-async fn a_token_starts_another_session_that_saw_the_same() {
+async fn a_token_starts_another_session_with_the_same_history() {
     let (cluster, client) = three().await;
     let session = client.session();
     session.put("profiles", "k", "1").await.unwrap();
@@ -116,7 +116,7 @@ async fn a_token_starts_another_session_that_saw_the_same() {
 }
 
 #[tokio::test]
-async fn levels_can_be_mixed_in_a_session_and_all_move_it_on() {
+async fn calls_at_every_level_advance_the_session_token() {
     let (cluster, client) = three().await;
     let session = client.session();
     session

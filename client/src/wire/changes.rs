@@ -11,13 +11,13 @@ use crate::etag::Etag;
 use crate::key::Key;
 use crate::reply::{Change, ChangeKind, ChangePage, Cursor, Lost, Value};
 
-/// The reason of a node whose history does not reach back.
+/// The error reason for a cursor that is older than the node's retained history.
 pub(crate) const TOO_OLD: &str = "CURSOR_TOO_OLD";
 
-/// The lower bits of a clock value tell apart those of one millisecond.
+/// The number of low bits in a clock value that order the values within one millisecond.
 pub(crate) const COUNTER_BITS: u32 = 16;
 
-/// A moment as a request names it.
+/// Converts a time to Unix milliseconds for a request.
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_marked_status_hands_requests_back() {
+    fn only_a_status_with_the_trailer_marks_requests_as_not_applied() {
         let mut status = Status::unavailable("stopping");
         assert!(reply(&status).is_none());
         let (name, value) = UNANSWERED_TRAILER;
