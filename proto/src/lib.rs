@@ -1,6 +1,6 @@
 //! Hansa's wire format: the messages and generated services of package `hansa.v1`, and nothing else.
 //!
-//! * [`v1`] holds the messages; `v1::kv_client`, `v1::kv_server` and their siblings the services.
+//! * [`v1`] contains the messages. Its modules, such as `v1::kv_client` and `v1::kv_server`, contain the services.
 //! * [`FILE_DESCRIPTOR_SET`] describes them for server reflection.
 //!
 //! The `.proto` files under `proto/hansa/v1` are the reference, and document the unit and limit of every field. The generated code is
@@ -37,13 +37,13 @@ pub mod v1 {
 /// The encoded `google.protobuf.FileDescriptorSet` of all protos, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/hansa.v1.bin");
 
-/// The gRPC name of the service clients use; health is reported under it, and under it with
-/// `/eventual`, `/session` or `/strong` behind.
+/// The gRPC name of the service that clients use. Health is reported under this name, and under this name followed by `/eventual`,
+/// `/session` or `/strong`.
 pub const KV_SERVICE: &str = "hansa.v1.Kv";
 
 /// The name and value of the trailer with which a node ends a `Pipe` after it has answered every request that it read. Requests
 /// without a reply were not applied, and can be sent to any node.
 pub const UNANSWERED_TRAILER: (&str, &str) = ("hansa-unanswered", "not-applied");
 
-/// Longest encoded message either side accepts, bytes: the largest value, its key and a page of slack.
+/// The maximum size of an encoded message that either side accepts, in bytes. It fits the largest value, its key and one more page.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

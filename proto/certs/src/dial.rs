@@ -16,17 +16,17 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-/// Makes connections of addresses. The address stands in a channel's URI, whose scheme is `http`: TLS is made here, and a channel
-/// that knew of it would make its own.
+/// Opens a TLS connection to the address in a channel's URI. The URI's scheme must be `http`: this connector sets up TLS, and
+/// with `https` the channel would try to do so too.
 #[derive(Clone, Debug)]
 pub struct Dialler {
     config: Arc<ClientConfig>,
-    /// Whom the certificate there has to name; else the host that is dialled.
+    /// The name that the server's certificate must contain. Defaults to the host in the URI.
     expected: Option<ServerName<'static>>,
 }
 
 impl Dialler {
-    /// Expects the host that is dialled.
+    /// Creates a connector that expects the server's certificate to name the host in the URI.
     #[must_use]
     pub fn new(config: Arc<ClientConfig>) -> Dialler {
         Dialler {
@@ -35,10 +35,10 @@ impl Dialler {
         }
     }
 
-    /// Expects this DNS name, whatever the address.
+    /// Creates a connector that expects this DNS name in the server's certificate, whatever the address is.
     ///
     /// # Errors
-    /// When it is none.
+    /// Fails if `name` is not a valid DNS name.
     pub fn expecting(config: Arc<ClientConfig>, name: String) -> io::Result<Dialler> {
         Ok(Dialler {
             config,
@@ -51,7 +51,7 @@ fn server_name(name: String) -> io::Result<ServerName<'static>> {
     ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
-/// What answers plain text sends no TLS record, which the library calls a corrupt message.
+/// Explains the error for a server that does not use TLS, which rustls reports as a corrupt message.
 fn in_words(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|it| it.downcast_ref());
     match inner {
@@ -73,9 +73,9 @@ impl Service<Uri> for Dialler {
 
     fn call(&mut self, to: Uri) -> Self::Future {
         let Dialler { config, expected } = self.clone();
-        // As channels without TLS do it: of several addresses of a host one that answers is taken.
+        // Channels without TLS use the same connector. It tries a host's addresses until one responds.
         let mut http = HttpConnector::new();
-        // Without it a small request waits 40 ms for the acknowledgement of the one before.
+        // With Nagle's algorithm, a small request waits 40 ms for the acknowledgment of the previous one.
         http.set_nodelay(true);
         Box::pin(async move {
             let host = to.host().unwrap_or_default();

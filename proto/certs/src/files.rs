@@ -17,62 +17,62 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::provider::provider;
 
-/// The file with the certificates of all authorities that are believed.
+/// The name of the file that contains the certificates of all trusted certificate authorities (CAs).
 pub const CA: &str = "ca.crt";
 
-/// Seconds. Certificates begin a day before they are made, since clocks differ.
+/// One day in seconds. Certificates are backdated by a day to allow for clock skew.
 const DAY: i64 = 86_400;
 
-/// Why certificates can not be used.
+/// An error in loading or verifying certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
-    /// The system's.
+    /// A file cannot be read.
     #[error("cannot read {path}: {source}")]
     Read {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It holds something else.
+    /// A file does not contain the expected PEM data.
     #[error("{path} does not contain a PEM-encoded {what}")]
     NoPem {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What was looked for.
+        /// The kind of data that was expected.
         what: &'static str,
     },
-    /// A certificate that is none, or a key of a kind that is not known.
+    /// A certificate is invalid, or a key has an unsupported type.
     #[error("cannot use {path}: {why}")]
     Unusable {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
-    /// The two files are of different people, or one of them is older.
+    /// The certificate and the key do not match: they have different owners, or only one of them was renewed.
     #[error(
         "the certificate {certificate} does not match the private key {key}; use a certificate and key that `hansa \
              certs` created together"
     )]
     Strangers {
-        /// The certificate's file.
+        /// The path of the certificate.
         certificate: PathBuf,
-        /// The key's.
+        /// The path of the private key.
         key: PathBuf,
     },
-    /// Whoever has an account on the machine could be this node or user.
+    /// The private key is world-readable, so any local account could impersonate this node or user.
     #[error(
         "the private key {0} is readable by all users on this machine; restrict it with `chmod o= FILE`"
     )]
     OpenToAll(PathBuf),
 }
 
-/// A certificate with its key, and when it ends.
+/// A certificate with its private key and its expiration time.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub(crate) key: Arc<CertifiedKey>,
-    /// The last second in which it is good, of unix time.
+    /// The last second in which the certificate is valid, as Unix time.
     pub ends_at: i64,
     /// The certificate's file.
     pub(crate) file: PathBuf,
@@ -80,19 +80,19 @@ pub struct Identity {
     pub(crate) trusted: Arc<[CertificateDer<'static>]>,
 }
 
-/// What a folder holds for one of those in it.
+/// The trusted CAs and the identity that one node or user loads from a certificate directory.
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub(crate) authorities: Arc<RootCertStore>,
-    /// `None` for who shows no certificate.
+    /// `None` for a client that does not present a certificate.
     pub(crate) identity: Option<Identity>,
 }
 
 impl Folder {
-    /// Reads the authorities, and the certificate and key of `name` if one is given.
+    /// Reads the CA certificates, and the certificate and key of `name` if a name is given.
     ///
     /// # Errors
-    /// [`CertsError`], naming the file and what to do.
+    /// Fails if a file is unreadable or unusable. The [`CertsError`] names the file and the problem.
     pub fn read(dir: &Path, name: Option<&str>) -> Result<Folder, CertsError> {
         let path = dir.join(CA);
         let trusted = certificates(&path)?;
@@ -104,7 +104,7 @@ impl Folder {
         })
     }
 
-    /// The certificate that is shown.
+    /// Returns the certificate and key that are presented in handshakes, if any.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
@@ -150,7 +150,7 @@ fn identity(
     })
 }
 
-/// All certificates of a file, one at least.
+/// Reads all certificates in a file. Fails if there are none.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertsError> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(&bytes).collect();
@@ -163,7 +163,8 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// A private key that is one: not everybody may read it. Its group may, since Kubernetes mounts secrets so.
+/// Reads a private key, which must not be world-readable. It may be group-readable, because Kubernetes mounts secrets
+/// that way.
 fn secret(path: &Path) -> Result<PrivateKeyDer<'static>, CertsError> {
     let bytes = read(path)?;
     let mode = fs::metadata(path).map_err(|source| CertsError::Read {
@@ -198,29 +199,29 @@ fn end_of(certificate: &CertificateDer<'_>) -> Result<i64, String> {
     Ok(parsed.validity().not_after.timestamp())
 }
 
-/// What a certificate says.
+/// A summary of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Described {
-    /// Its common name.
+    /// The subject's common name.
     pub name: String,
-    /// The hosts, or whatever else, that it is for.
+    /// The DNS names and IP addresses for which the certificate is valid.
     pub names: Vec<String>,
-    /// The last second in which it is good, of unix time.
+    /// The last second in which the certificate is valid, as Unix time.
     pub ends_at: i64,
-    /// The same as a date.
+    /// The expiration time as a date.
     pub ends: String,
-    /// For how many days after the one on which it was made.
+    /// The validity period in days, excluding the day by which the certificate is backdated.
     pub days: u32,
-    /// Whether a server may show it.
+    /// Whether the certificate allows server authentication.
     pub is_server: bool,
-    /// The whole of it, in DER.
+    /// The whole certificate, in DER.
     pub der: Vec<u8>,
 }
 
-/// Reads the first certificate of a file. Nothing is checked: it may have ended.
+/// Reads the first certificate in a file without verifying it. The certificate may have expired.
 ///
 /// # Errors
-/// [`CertsError`] when there is none.
+/// Fails with a [`CertsError`] if the file is unreadable or does not contain a valid certificate.
 pub fn describe(path: &Path) -> Result<Described, CertsError> {
     let found = certificates(path)?;
     let parsed = X509Certificate::from_der(&found[0]);

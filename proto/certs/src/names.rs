@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// What a certificate is for.
+/// The kind of a certificate's owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A node of the cluster.
     Node,
-    /// Whoever asks nodes.
+    /// A client of the cluster.
     User,
 }
 
@@ -26,20 +26,21 @@ impl Kind {
     }
 }
 
-/// Bytes of a DNS label, at most (RFC 1035).
+/// The maximum length of a DNS label, in bytes (RFC 1035).
 const LABEL_BYTES_MAX: usize = 63;
-/// What stands before the digest of a name that DNS has no form for.
+/// The prefix of the digest that replaces a name that is not a valid DNS label.
 const DIGESTED: &str = "x-";
-/// Bytes of such a digest.
+/// The length of that digest, in bytes.
 const DIGEST_BYTES: usize = 20;
 
-/// The name in the certificate of a node or user of a cluster.
+/// Returns the DNS name that identifies a node or user in its certificate.
 #[must_use]
 pub fn dns_name(kind: Kind, name: &str, cluster: &str) -> String {
     format!("{}{}", label(name), suffix(kind, cluster))
 }
 
-/// Of the names in a certificate, the one of a node or user of this cluster, without what they all have: as [`label`] has it.
+/// Finds the name of a node or user of this cluster among a certificate's DNS names. Returns its first label, in the form that
+/// [`label`] produces.
 #[must_use]
 pub fn label_among<'a>(
     kind: Kind,
@@ -64,7 +65,8 @@ fn suffix(kind: Kind, cluster: &str) -> String {
     format!(".{}.{}.hansa.internal", kind.word(), label(cluster))
 }
 
-/// A name as one label of DNS: itself if it is one, else `x-` and 40 digits of its SHA-256.
+/// Converts a name to one DNS label. A valid label is returned unchanged. Any other name becomes `x-` followed by 40
+/// hexadecimal digits of its SHA-256.
 #[must_use]
 pub fn label(name: &str) -> String {
     let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
@@ -79,7 +81,7 @@ pub fn label(name: &str) -> String {
     let digest = digest(&SHA256, name.as_bytes());
     let bytes = digest.as_ref().iter().take(DIGEST_BYTES);
     bytes.fold(DIGESTED.to_owned(), |mut text, byte| {
-        // Writing to a string can not fail.
+        // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })
@@ -90,14 +92,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_itself_where_dns_has_a_form_for_it() {
+    fn a_valid_dns_label_is_unchanged() {
         let name = dns_name(Kind::Node, "us-east-1", "prod");
         assert_eq!(name, "us-east-1.node.prod.hansa.internal");
         assert_eq!(label("0"), "0");
     }
 
     #[test]
-    fn every_other_name_has_one_label_of_its_own() {
+    fn other_names_get_distinct_labels() {
         let long = "a".repeat(64);
         let all = ["us_east", "us.east", "us-east-", "x-1", "", "Ada", &long];
         let mut labels: Vec<String> = all.iter().map(|name| label(name)).collect();
@@ -108,7 +110,7 @@ mod tests {
         labels.sort();
         labels.dedup();
         assert_eq!(labels.len(), all.len());
-        // As `printf us.east | sha256sum` has it.
+        // The digest is from `printf us.east | sha256sum`.
         assert_eq!(
             label("us.east"),
             "x-805237f07a423ff26a4311a24338d8129249a213"

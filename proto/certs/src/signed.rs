@@ -11,26 +11,26 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::files::{Folder, Identity};
 use crate::provider::provider;
 
-/// Who signed a text, and the proof.
+/// A signature, together with the signer's certificate chain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Signature {
-    /// The signer's certificate, then those between it and the authority, in DER.
+    /// The signer's certificate, followed by any intermediate certificates, in DER.
     pub certificates: Vec<Vec<u8>>,
-    /// As TLS signs with that kind of key.
+    /// The signature, in the format that TLS uses for the key's type.
     pub bytes: Vec<u8>,
 }
 
 impl Identity {
-    /// Its certificate, in DER.
+    /// Returns the certificate, in DER.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
         self.key.cert.first().map_or(&[], |it| it)
     }
 
-    /// Signs a text.
+    /// Signs a string with the private key.
     ///
     /// # Errors
-    /// When the key is of a kind with which no handshake could be signed either.
+    /// Fails if the key does not support any of the signature schemes that TLS handshakes use.
     pub fn sign(&self, text: &str) -> Result<Signature, rustls::Error> {
         let schemes = provider()
             .signature_verification_algorithms
@@ -49,11 +49,11 @@ impl Identity {
 }
 
 impl Signature {
-    /// Whether this is the signature of the text, by the node of this DNS name, whose certificate an authority of the folder
-    /// vouched for at that unix time.
+    /// Verifies that the node with this DNS name signed the string, and that its certificate led to one of the folder's CAs
+    /// at the given Unix time.
     ///
     /// # Errors
-    /// What does not hold, for people.
+    /// Returns a human-readable description of the check that failed.
     pub fn verify(
         &self,
         text: &str,

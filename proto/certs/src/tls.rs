@@ -13,22 +13,22 @@ use webpki::EndEntityCert;
 use crate::files::Folder;
 use crate::provider::provider;
 
-/// Whether who dials has to show a certificate.
+/// Whether a client must present a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shown {
-    /// Always: between nodes.
+    /// A certificate is required, as on connections between nodes.
     Always,
-    /// If they have one: clients may show a token instead.
+    /// A certificate is optional, because clients may present a token instead.
     IfAny,
 }
 
-/// What the protocol is called in a handshake: gRPC, and pages for browsers.
+/// The ALPN protocol names: HTTP/2 for gRPC, and HTTP/1.1 for browsers.
 pub const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// For who dials.
+/// Builds the TLS configuration for outgoing connections.
 ///
 /// # Errors
-/// When the library can not do TLS 1.3, which the provider that is built in can.
+/// Fails if the cryptography provider does not support TLS 1.3. The built-in provider supports it.
 pub fn dialling(folder: &Folder) -> Result<Arc<ClientConfig>, rustls::Error> {
     let config = ClientConfig::builder_with_provider(Arc::clone(provider()))
         .with_protocol_versions(&[&TLS13])?
@@ -41,15 +41,15 @@ pub fn dialling(folder: &Folder) -> Result<Arc<ClientConfig>, rustls::Error> {
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![PROTOCOLS[0].to_vec()];
-    // A session that is taken up again shows no certificate, and so outlives its end.
+    // A resumed session skips certificate verification, so it could outlive the certificate.
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
 
-/// For who answers. The folder has to have a certificate to show.
+/// Builds the TLS configuration for incoming connections. The folder must have an identity.
 ///
 /// # Errors
-/// When there is no authority to believe, or none to show.
+/// Fails if the folder has no trusted CA or no identity.
 pub fn answering(folder: &Folder, shown: Shown) -> Result<Arc<ServerConfig>, rustls::Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&folder.authorities),
@@ -71,15 +71,15 @@ pub fn answering(folder: &Folder, shown: Shown) -> Result<Arc<ServerConfig>, rus
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(key));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-    // As above.
+    // Disables session resumption, which could outlive a certificate.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
-/// The DNS names in a certificate that was shown and checked.
+/// Returns the DNS names in a certificate that a handshake has verified.
 #[must_use]
 pub fn names_in(shown: &CertificateDer<'_>) -> Vec<String> {
-    // The library has parsed it before.
+    // rustls has already parsed the certificate successfully.
     let parsed = EndEntityCert::try_from(shown);
     parsed.map_or_else(
         |_| Vec::new(),
@@ -87,10 +87,10 @@ pub fn names_in(shown: &CertificateDer<'_>) -> Vec<String> {
     )
 }
 
-/// The public key of a certificate, as `SubjectPublicKeyInfo` in DER; `None` for what no handshake would take.
+/// Returns the public key of a certificate, as `SubjectPublicKeyInfo` in DER. Returns `None` if the certificate is malformed.
 ///
-/// It tells whether two certificates open the same doors, which their bytes do not: without any key one can make a second valid
-/// ECDSA signature (r, n - s) of a first one (r, s), and so a second certificate.
+/// Compare public keys, not certificate bytes, to decide whether two certificates grant the same access. Anyone can turn a
+/// valid ECDSA signature (r, s) into another valid signature (r, n - s) without a key, and so create a second certificate.
 #[must_use]
 pub fn public_key_in(certificate: &[u8]) -> Option<Vec<u8>> {
     let certificate = CertificateDer::from(certificate);

@@ -1,18 +1,19 @@
-//! The code that is made of the protos is what stands in the tree. `HANSA_REWRITE=1 cargo test -p hansa-proto` makes it again.
+//! Checks that the checked-in generated code matches the `.proto` files. Regenerate it with
+//! `HANSA_REWRITE=1 cargo test -p hansa-proto`.
 
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-/// What has code made of its protos.
+/// A crate that contains code generated from `.proto` files.
 struct Package {
-    /// Its crate.
+    /// The crate's directory.
     folder: &'static str,
-    /// Its protos, within `proto` of the crate.
+    /// The `.proto` files, relative to the crate's `proto` directory.
     files: &'static [&'static str],
-    /// Where the generated code lies in the crate, and the files there.
+    /// The directory of the generated code within the crate, and the files in it.
     generated: (&'static str, &'static [&'static str]),
-    /// Whether it has servers and descriptors, too.
+    /// Whether to generate servers and descriptors too.
     served: bool,
 }
 
@@ -29,7 +30,7 @@ const PACKAGES: [Package; 2] = [
         generated: ("src/generated", &["hansa.v1.rs", "hansa.v1.bin"]),
         served: true,
     },
-    // The part of etcd's API that the harness asks for.
+    // The part of etcd's API that the harness uses.
     Package {
         folder: "jepsen-like/cluster",
         files: &["etcd.proto"],
@@ -102,7 +103,7 @@ fn with_released_stream_types(mut code: String) -> String {
 }
 
 #[test]
-fn generated_code_is_what_the_protos_say() {
+fn generated_code_matches_the_proto_files() {
     let workspace: PathBuf = [env!("CARGO_MANIFEST_DIR"), ".."].iter().collect();
     for package in PACKAGES {
         let folder = workspace.join(package.folder);

@@ -1,7 +1,7 @@
 //! The wire format only grows: every field that was ever released keeps its number, name and type.
 //!
-//! `numbers.txt` is what stands on the wire. A change that only adds lines is fine: run this test with
-//! `HANSA_REWRITE=1` to add them. A line that changes or goes breaks clients.
+//! `numbers.txt` records the wire format. Adding lines is safe: run this test with `HANSA_REWRITE=1`
+//! to add them. Changing or removing a line breaks clients.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -70,7 +70,7 @@ fn lines() -> BTreeSet<String> {
 }
 
 #[test]
-fn nothing_released_was_changed() {
+fn released_fields_are_unchanged() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numbers.txt");
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let released: BTreeSet<String> = text.lines().map(str::to_owned).collect();
@@ -90,7 +90,7 @@ fn nothing_released_was_changed() {
 }
 
 #[test]
-fn what_is_to_come_has_its_numbers_reserved() {
+fn planned_fields_have_reserved_numbers() {
     let descriptors = descriptors();
     let messages = || descriptors.file.iter().flat_map(|file| &file.message_type);
     for (message, names) in [
@@ -113,7 +113,7 @@ fn what_is_to_come_has_its_numbers_reserved() {
 }
 
 #[test]
-fn every_message_of_clients_and_operators_says_what_it_is() {
+fn every_message_enum_service_and_rpc_has_a_comment() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto/hansa/v1");
     for file in ["kv.proto", "admin.proto", "peer.proto"] {
         let text = std::fs::read_to_string(folder.join(file)).unwrap();
