@@ -11,38 +11,38 @@ use anyhow::Context;
 
 use crate::{documented, end_to_end, tidy};
 
-/// What a gate needs of the machine. The build machine runs the two last kinds beside each other.
+/// The resources that a gate needs. The build machine runs the last two kinds concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum GateKind {
-    /// Builds what the others run.
+    /// Builds the programs that the other gates run.
     Build,
     /// The tests.
     Tests,
-    /// Goes by no clock, so it may take whatever processor time is left.
+    /// Does not depend on timing, so it can use whatever CPU time is left.
     Offline,
-    /// Real processes. They mostly wait, and must get a processor when they want one.
+    /// Starts real processes. They mostly wait, but need CPU time promptly when they wake.
     Live,
 }
 
 /// One gate.
 struct Step(&'static str, GateKind, GateAction);
 
-/// What a gate does.
+/// The command that a gate runs.
 enum GateAction {
     /// `cargo` with these arguments.
     Cargo(&'static [&'static str]),
-    /// `hansa-jepsen` as the gate `build` made it: optimized, and with its assertions on.
+    /// `hansa-jepsen` from the `build` gate, which is optimized and has assertions enabled.
     Harness(&'static [&'static str]),
-    /// The harness as its documents call it.
+    /// The harness commands that the documentation shows.
     Documented,
     /// The slow tests.
     EndToEnd,
-    /// Our own rules, in this process.
+    /// The repository rules, checked in this process.
     Tidy,
 }
 
-/// The gates every change must pass, in order. The offline ones begin with the harness: cargo builds one thing at a time, and
-/// `cargo test` beside them is to get its turn first.
+/// The gates that every change must pass, in order. The offline gates start with the harness, because cargo runs one build at
+/// a time and the concurrent `cargo test` should go first.
 const STEPS: &[Step] = &[
     Step("build", GateKind::Build, GateAction::Cargo(BUILD)),
     Step("test", GateKind::Tests, GateAction::Cargo(TEST)),
@@ -119,7 +119,7 @@ const RUN: &[&str] = &[
     "--replace",
 ];
 
-/// Clippy, with warnings as errors. With rules broken on purpose it sees all code but the few lines that stand in for them.
+/// Clippy, with warnings as errors. With mutants enabled, it sees all code except the few stubs that replace them.
 const CLIPPY: &[&str] = &[
     "clippy",
     "--workspace",
@@ -146,8 +146,8 @@ const CLIPPY_END_TO_END: &[&str] = &[
     "warnings",
 ];
 
-/// The core's tests that exist only with broken rules. Left out of the build of the others, nobody would notice when one
-/// fails. The mutant tests of the canaries, the harness and the node are run by hand (`docs/internals/mutants.md`).
+/// The core's tests that exist only with the `mutants` feature. The other gates do not build them, so a failure would go
+/// unnoticed. The mutant tests of the canaries, the harness and the node are run by hand (`docs/internals/mutants.md`).
 const TEST_MUTANTS: &[&str] = &[
     "test",
     "--package",
@@ -164,7 +164,8 @@ const TEST_MUTANTS: &[&str] = &[
     "canaries::",
 ];
 
-/// Runs every gate of these kinds, also after one failed, so that one run tells everything. True when all passed.
+/// Runs every gate of these kinds, and continues after a failure so that one run reports everything. Returns true if all
+/// passed.
 pub(crate) fn run(root: &Path, kinds: &[GateKind]) -> anyhow::Result<bool> {
     let mut results = Vec::new();
     for Step(name, _, work) in STEPS.iter().filter(|step| kinds.contains(&step.1)) {
@@ -190,8 +191,7 @@ pub(crate) fn run(root: &Path, kinds: &[GateKind]) -> anyhow::Result<bool> {
     Ok(results.iter().all(|(_, passed, _)| *passed))
 }
 
-/// Formats every crate, then lets clippy apply what it can. Writes the tree. True when both
-/// succeeded.
+/// Applies clippy's automatic fixes, and formats every crate. Modifies source files. Returns true if both steps succeeded.
 pub(crate) fn fix(root: &Path) -> anyhow::Result<bool> {
     let clippy = [
         "clippy",
@@ -202,7 +202,7 @@ pub(crate) fn fix(root: &Path) -> anyhow::Result<bool> {
         "--allow-staged",
     ];
     let fixed = cargo(root, &clippy)?;
-    // Last, because a fix of clippy may leave a line that is not formatted.
+    // Formatting comes last, because clippy's fixes may leave unformatted lines.
     let formatted = cargo(root, &["fmt", "--all"])?;
     Ok(fixed && formatted)
 }
@@ -217,12 +217,12 @@ fn cargo(root: &Path, arguments: &[&str]) -> anyhow::Result<bool> {
     succeeds(command)
 }
 
-/// Where cargo builds.
+/// Returns cargo's target directory.
 pub(crate) fn target(root: &Path) -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from)
 }
 
-/// `hansa-jepsen` in `root`.
+/// Returns a command that runs `hansa-jepsen` in `root`.
 fn harness(root: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(target(root).join("debug").join("hansa-jepsen"));
     command.current_dir(root).args(arguments);

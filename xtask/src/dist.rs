@@ -29,10 +29,10 @@ use anyhow::{Context, ensure};
 
 use crate::tool::output;
 
-/// The one version of the workspace, this crate's too.
+/// The version that all crates of the workspace share.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The crates, in the order in which they need each other.
+/// The published crates, in dependency order.
 const CRATES: [&str; 8] = [
     "hansa-proto",
     "hansa-certs",
@@ -44,7 +44,7 @@ const CRATES: [&str; 8] = [
     "hansa",
 ];
 
-/// Programs that make the packages, and what brings them on Debian. Asked for before anything is built.
+/// The packaging tools, each with the Debian package that provides it. They are checked before the build starts.
 const TOOLS: [(&str, &str); 8] = [
     ("git", "git"),
     ("tar", "tar"),
@@ -56,20 +56,21 @@ const TOOLS: [(&str, &str); 8] = [
     ("dpkg-gencontrol", "dpkg-dev"),
 ];
 
-/// Dates every file in the packages, seconds since 1970: <https://reproducible-builds.org/specs/source-date-epoch/>.
+/// Sets the timestamp of every packaged file, in Unix seconds:
+/// <https://reproducible-builds.org/specs/source-date-epoch/>.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
-/// What the command line asks for.
+/// The command-line options.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Options {
-    /// A ready binary; without one the one that ships is built.
+    /// A prebuilt binary. Without it, the release binary is built.
     binary: Option<PathBuf>,
-    /// Where the files go.
+    /// The output directory.
     out: Option<PathBuf>,
 }
 
 impl Options {
-    /// Reads `[--binary FILE] [--out DIR]`; nothing when there is anything else.
+    /// Parses `[--binary FILE] [--out DIR]`. Returns `None` for any other argument.
     pub(crate) fn read(mut words: &[&str]) -> Option<Options> {
         let mut options = Options {
             binary: None,
@@ -88,7 +89,7 @@ impl Options {
     }
 }
 
-/// Makes everything. True, or the error: half of the packages are none.
+/// Builds all packages. Returns true or an error, because an incomplete set of packages is useless.
 pub(crate) fn run(root: &Path, target: &Path, options: &Options) -> anyhow::Result<bool> {
     tools()?;
     let out = options.out.clone().unwrap_or(target.join("packages"));
@@ -135,7 +136,7 @@ pub(crate) fn run(root: &Path, target: &Path, options: &Options) -> anyhow::Resu
     Ok(true)
 }
 
-/// Nothing, or every tool that is missing.
+/// Fails with a list of the missing tools, if there are any.
 fn tools() -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = |tool: &str| std::env::split_paths(&path).any(|it| it.join(tool).exists());
@@ -148,7 +149,7 @@ fn tools() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The binary that ships.
+/// Builds the release binary, and returns its path.
 fn build(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     let status = Command::new("cargo")
         .args(["build", "--locked", "--profile", "dist"])
@@ -160,7 +161,8 @@ fn build(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("dist").join("hansa"))
 }
 
-/// The time that the files bear: as the caller says, else that of the last commit.
+/// Returns the timestamp for packaged files: `SOURCE_DATE_EPOCH` if it is set, and otherwise the time of the last
+/// commit.
 fn epoch(root: &Path) -> anyhow::Result<String> {
     if let Ok(epoch) = std::env::var(EPOCH) {
         let digits = !epoch.is_empty() && epoch.bytes().all(|byte| byte.is_ascii_digit());
@@ -175,8 +177,8 @@ fn epoch(root: &Path) -> anyhow::Result<String> {
     Ok(said.trim().to_owned())
 }
 
-/// The crates. Cargo refuses what is not committed. It would build most of them twice, by itself and for the next one;
-/// `deploy/test-packages.sh --all` builds them once.
+/// Packages the crates. Cargo rejects uncommitted changes. Verification is skipped because it would build most crates
+/// twice, alone and as a dependency; `deploy/test-packages.sh --all` builds them once.
 fn crates(root: &Path, target: &Path, out: &Path) -> anyhow::Result<Vec<String>> {
     let mut cargo = Command::new("cargo");
     cargo.args(["package", "--quiet", "--locked", "--no-verify"]);
@@ -197,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_come_in_any_order_and_nothing_else_does() {
+    fn options_are_accepted_in_any_order_and_unknown_arguments_are_rejected() {
         let read = Options::read(&["--out", "a", "--binary", "b"]).expect("it is right");
         assert_eq!(read.out, Some(PathBuf::from("a")));
         assert_eq!(read.binary, Some(PathBuf::from("b")));

@@ -8,13 +8,13 @@ use std::process::Command;
 
 use anyhow::Context;
 
-/// Where the commands stand.
+/// The documents that contain the commands.
 const DOCUMENTS: [&str; 2] = ["docs/internals/harness.md", "docs/internals/benchmarks.md"];
 
-/// How they begin there, whatever profile they are built with.
+/// The start of a command in those documents, before and after the name of the build profile.
 const CALL: [&str; 2] = ["$ target/", "/hansa-jepsen "];
 
-/// Takes longer than all gates together, however short each load is.
+/// An option that takes longer than all gates together, however short each load is.
 const TOO_LONG: &str = "--bars";
 
 /// The longest `run`, in seconds.
@@ -24,10 +24,11 @@ const RUN_SECONDS_MAX: u64 = 15;
 const LARGE_OPTIONS: [(&str, &str); 3] =
     [("--warm-up", "0.1"), ("--time", "0.1"), ("--rows", "1000")];
 
-/// Programs that a measurement may need, by the word that asks for them.
+/// External programs that a benchmark may need, each after the argument that selects it.
 const NEEDED: [(&str, &str); 2] = [("etcd", "etcd"), ("redis", "redis-server")];
 
-/// Runs every command of the documents with the harness that was built last, in a folder below `target`. True when all ended with 0.
+/// Runs every documented command with the most recently built harness, in a directory below `target`. Returns true if all commands
+/// exit with code 0.
 pub(crate) fn run(root: &Path, target: &Path) -> anyhow::Result<bool> {
     let folder = target.join("documented");
     if folder.exists() {
@@ -47,7 +48,7 @@ pub(crate) fn run(root: &Path, target: &Path) -> anyhow::Result<bool> {
                 continue;
             }
             println!("xtask: hansa-jepsen {words}");
-            // A shell takes the words apart, and sends output where the document says.
+            // A shell splits the arguments and handles any output redirection.
             let status = Command::new("bash")
                 .args(["-c", &format!("\"$0\" {}", shorter(words))])
                 .arg(&harness)
@@ -102,7 +103,7 @@ fn take_option<'a>(options: &'a str, name: &str) -> (Option<&'a str>, String) {
     (value, others)
 }
 
-/// Why a command is not run, if it is not.
+/// Returns the reason for skipping a command, or `None` if it should run.
 fn left_out(words: &str) -> Option<String> {
     if words.contains(TOO_LONG) {
         return Some("it takes many minutes".to_owned());
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_found_and_loads_made_short() {
+    fn commands_are_found_and_their_loads_are_shortened() {
         let document = "```console\n$ cargo build\n$ target/dist/hansa-jepsen bench --mix b\n";
         assert_eq!(commands(document), ["bench --mix b"]);
         assert_eq!(

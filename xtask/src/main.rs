@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 
 /// The folder of the workspace manifest: the parent of this crate's folder.
 ///
-/// Cargo names that folder when it runs us; it is read at run time, so no path is compiled in.
+/// Cargo provides that folder in the environment. It is read at run time, so no path is compiled in.
 fn workspace_root() -> anyhow::Result<PathBuf> {
     let own = std::env::var_os("CARGO_MANIFEST_DIR")
         .context("CARGO_MANIFEST_DIR is not set: start this with `cargo xtask`")?;

@@ -53,11 +53,11 @@ use source::Sources;
 use tree::Tree;
 use violation::Violation;
 
-/// Checks the tree under `root` and prints what it found. True when there was nothing. With `HANSA_REWRITE` set it first renews what
-/// is made from the code.
+/// Checks the tree under `root` and prints the violations. Returns true if there are none. If `HANSA_REWRITE` is set, it first
+/// regenerates the tables that are derived from the code.
 ///
 /// # Errors
-/// When a file cannot be read, or cargo cannot describe the workspace. No rule was judged then.
+/// Fails if a file cannot be read, or cargo cannot describe the workspace. No violations are reported in that case.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let mut tree = Tree::read(root)?;
     if std::env::var_os("HANSA_REWRITE").is_some() {

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// The standard output of a command; its complaint when it fails.
+/// Returns the standard output of a command. If the command fails, the error contains its standard
+/// error.
 pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     let name = command.get_program().to_owned();
     let name = Path::new(&name).file_name().unwrap_or(OsStr::new("?"));

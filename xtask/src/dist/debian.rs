@@ -22,7 +22,7 @@ const ZSH: [&str; 2] = [
 /// The one file of the package that an administrator may change.
 const CONFFILE: &str = "etc/needrestart/conf.d/hansa.conf";
 
-/// Makes the package in `out` from the tree `top`, which it uses up, and says its name.
+/// Builds the package in `out` from the directory `top`, which it consumes. Returns the package's file name.
 pub(super) fn make(
     root: &Path,
     top: &Path,
@@ -54,12 +54,12 @@ pub(super) fn make(
     let name = format!("hansa_{VERSION}_{}.deb", architecture.trim());
     let mut build = Command::new("dpkg-deb");
     build.args(["--root-owner-group", "--build"]);
-    // Files that are younger are dated by it.
+    // Newer file timestamps are clamped to the epoch.
     output(build.arg(&package).arg(out.join(&name)).env(EPOCH, epoch))?;
     Ok(name)
 }
 
-/// Writes `DEBIAN/control`: what the binary is linked against, and how much room it takes, Debian's tools find out.
+/// Writes `DEBIAN/control`. Debian's tools determine the library dependencies and the installed size.
 fn control(root: &Path, staging: &Path, epoch: &str) -> anyhow::Result<()> {
     let date = output(Command::new("date").args(["--utc", "-R", "-d", &format!("@{epoch}")]))?;
     let changes = format!(

@@ -19,7 +19,7 @@ The program contains these libraries, whose notices follow:
 
 ";
 
-/// How the names of files begin that hold a licence or a notice.
+/// The name prefixes of files that contain a license or a notice.
 const NAMES: [&str; 5] = ["license", "licence", "copying", "copyright", "notice"];
 
 /// The part of `cargo metadata` that is used.
@@ -59,11 +59,11 @@ struct Edge {
 
 #[derive(Deserialize)]
 struct DependencyKind {
-    /// `None` for what is compiled in, else `dev` or `build`.
+    /// `None` for a normal dependency, and otherwise `dev` or `build`.
     kind: Option<String>,
 }
 
-/// The whole text: the libraries by name, then each text once with those that come under it.
+/// Returns the notice file: a list of the libraries, then each distinct license text with the libraries that use it.
 pub(super) fn notice(root: &Path) -> anyhow::Result<String> {
     let mut cargo = Command::new("cargo");
     cargo.args([
@@ -109,7 +109,7 @@ fn host() -> anyhow::Result<String> {
         .to_owned())
 }
 
-/// The ids of all that is compiled into the package of this name.
+/// Returns the IDs of all packages that are compiled into the named package.
 fn closure<'a>(metadata: &'a Metadata, name: &str) -> BTreeSet<&'a str> {
     let nodes = metadata.resolve.nodes.iter();
     let nodes: BTreeMap<&str, &Node> = nodes.map(|node| (node.id.as_str(), node)).collect();
@@ -127,7 +127,8 @@ fn closure<'a>(metadata: &'a Metadata, name: &str) -> BTreeSet<&'a str> {
     inside
 }
 
-/// What the files beside a manifest say of its licence, and those of a library in another language one folder below.
+/// Reads the license files next to a manifest. Also searches one directory below, where bundled libraries in other
+/// languages keep theirs.
 fn texts_of(manifest: &str) -> anyhow::Result<BTreeSet<String>> {
     let top = Path::new(manifest).parent().context("no folder")?;
     let mut files = Vec::new();

@@ -10,14 +10,15 @@ use anyhow::Context;
 use super::licences;
 use crate::tool::output;
 
-/// Where shells look for what completes `hansa`.
+/// The path of each shell's completion script.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "share/bash-completion/completions/hansa"),
     ("fish", "share/fish/vendor_completions.d/hansa.fish"),
     ("zsh", "share/zsh/site-functions/_hansa"),
 ];
 
-/// What is taken from the repository as it is. The configuration is an example: no default would fit two machines.
+/// The files that are copied unchanged from the repository. The configuration is only an example, because no
+/// default suits every machine.
 const COPIES: [(&str, &str); 6] = [
     (
         "deploy/systemd/hansa.service",
@@ -42,7 +43,7 @@ pub(super) fn fill(root: &Path, binary: &Path, top: &Path) -> anyhow::Result<()>
     for folder in [&manual, &top.join("bin")] {
         fs::create_dir_all(folder)?;
     }
-    // Names of functions stay for stack traces; line tables, four fifths of the file, do not.
+    // Function names are kept for stack traces. Line tables, which are four fifths of the file, are removed.
     let mut strip = Command::new("strip");
     strip.args(["--strip-debug", "-o"]);
     output(strip.arg(top.join("bin/hansa")).arg(binary))?;
@@ -63,7 +64,7 @@ pub(super) fn fill(root: &Path, binary: &Path, top: &Path) -> anyhow::Result<()>
     open(top)
 }
 
-/// Writes a file, and its folder when there is none.
+/// Writes a file, and creates its directory if necessary.
 pub(super) fn write(file: &Path, content: &[u8]) -> anyhow::Result<()> {
     let written = file
         .parent()
@@ -72,7 +73,7 @@ pub(super) fn write(file: &Path, content: &[u8]) -> anyhow::Result<()> {
     written.with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Everybody may read everything, and run what lies in `bin`, whatever the mask of whoever makes the package.
+/// Makes all files world-readable and the files in `bin` executable, whatever the builder's umask is.
 pub(super) fn open(folder: &Path) -> anyhow::Result<()> {
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     for entry in fs::read_dir(folder)? {

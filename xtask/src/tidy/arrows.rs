@@ -6,23 +6,22 @@
 pub(crate) struct CrateRule {
     /// The package.
     pub(crate) name: &'static str,
-    /// The crates of ours it may use, in every kind of dependency: a dev-dependency is an arrow
-    /// too.
+    /// The workspace crates that it may use. This also restricts dev-dependencies.
     pub(crate) ours: &'static [&'static str],
-    /// The outside crates it may use.
+    /// The external crates that it may use.
     pub(crate) outside: Outside,
 }
 
-/// Which outside crates a crate may name in its own manifest.
+/// The external crates that a crate may list in its manifest.
 #[derive(Debug)]
 pub(crate) enum Outside {
-    /// Any but these (none here: any at all), except in dev-dependencies.
+    /// All crates except these. Dev-dependencies are not restricted.
     AnyBut(&'static [&'static str]),
-    /// These and no other, except in dev-dependencies.
+    /// Only these crates. Dev-dependencies are not restricted.
     Only(&'static [&'static str]),
 }
 
-/// The arrows of `docs/internals/architecture.md`. A crate that is missing here fails the gate.
+/// The dependencies shown in `docs/internals/architecture.md`. A crate that is missing here fails the gate.
 pub(crate) const CRATES: &[CrateRule] = &[
     CrateRule {
         name: "hansa-proto",
@@ -37,7 +36,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
     CrateRule {
         name: "hansa-consistency",
         ours: &[],
-        // The closure is checked as a whole: see `CORE_CLOSURE`.
+        // Transitive dependencies are checked too; see `CORE_CLOSURE`.
         outside: Outside::Only(&["bytes", "crdts", "thiserror", "xxhash-rust"]),
     },
     CrateRule {
@@ -85,7 +84,7 @@ pub(crate) const CRATES: &[CrateRule] = &[
     },
     CrateRule {
         name: "hansa-jepsen-cluster",
-        // Never the node as a library: the harness starts the binary, so no test can reach inside.
+        // The harness starts the node's binary and never links the node, so tests cannot access its internals.
         ours: &[
             "hansa-client",
             "hansa-consistency",
@@ -151,9 +150,8 @@ pub(crate) const CRATES: &[CrateRule] = &[
 
 /// The layers of one crate's modules, lowest first.
 ///
-/// A module may use modules of its own layer and of lower ones; cycles are never allowed. Every
-/// top-level module of a crate that has layers must stand in one of them. No layers: only the check
-/// for cycles.
+/// A module may use modules in its own layer and in lower layers. Cycles are never allowed. If a crate has layers,
+/// every top-level module must be in one of them. A crate without layers is checked only for cycles.
 pub(crate) type Layers = (&'static str, &'static [&'static [&'static str]]);
 
 /// The layers of each crate that declares them. Every crate is checked for cycles, named here or
@@ -163,18 +161,18 @@ pub(crate) const LAYERS: &[Layers] = &[
         "hansa-consistency",
         &[
             &["limits", "mutants"],
-            // Names and orders.
+            // Identifiers, encodings and ordering.
             &["clock", "codec", "key", "version"],
-            // What two replicas hold differently.
+            // Differences between two replicas.
             &["sketch"],
-            // What a region has lost.
+            // Writes that a region has lost.
             &["gap"],
-            // Who has seen what, who must agree, where it lies.
+            // Sessions, quorums and data placement.
             &["layout", "quorum", "roster", "session", "topology"],
-            // What is stored.
+            // Stored data.
             &["conflict", "eviction", "record", "tombstone", "value"],
             &["configuration", "register"],
-            // The borders.
+            // The core's external interface.
             &["message", "request"],
             &["effect", "event", "port"],
             &["replica"],
@@ -248,8 +246,8 @@ pub(crate) const CORE_CLOSURE: &[&str] = &[
     "xxhash-rust",
 ];
 
-/// Named in the message when they turn up in the core's closure, and refused even if someone allows
-/// them above.
+/// Packages that the core must never depend on, even if they are added to the list above. The error message names
+/// them.
 pub(crate) const CORE_NEVER: &[&str] = &[
     "fjall",
     "getrandom",

@@ -14,7 +14,7 @@ use crate::tool;
 pub(crate) struct Metadata {
     /// The members of the workspace.
     pub(crate) packages: Vec<Package>,
-    /// The folder of the workspace manifest; manifest paths lie below it.
+    /// The folder of the workspace manifest. All manifest paths are below it.
     pub(crate) workspace_root: String,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) manifest_path: String,
     pub(crate) dependencies: Vec<Dependency>,
-    /// Feature name to what it switches on.
+    /// Maps each feature to the features that it enables.
     #[serde(default)]
     pub(crate) features: BTreeMap<String, Vec<String>>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Dependency {
     pub(crate) name: String,
     /// `None` for a normal one, else `dev` or `build`.
     pub(crate) kind: Option<String>,
-    /// The features asked for.
+    /// The features that the dependency enables.
     #[serde(default)]
     pub(crate) features: Vec<String>,
 }
@@ -74,7 +74,8 @@ pub(crate) fn closure(root: &Path, package: &str) -> anyhow::Result<String> {
 /// Every package of a plain build of the workspace with its features: `name version
 /// (path)|feature,feature`.
 ///
-/// The whole workspace at once, because cargo joins the features of all that is built together.
+/// This queries the whole workspace at once, because cargo unifies the features of all packages that are built
+/// together.
 pub(crate) fn workspace_features(root: &Path) -> anyhow::Result<String> {
     let arguments = [
         "tree",

@@ -7,7 +7,7 @@ use super::violation::Violation;
 
 const RULE: &str = "crate-arrows";
 
-/// Every dependency of every member, against the table.
+/// Checks every dependency of every workspace member against the table.
 pub(crate) fn check(metadata: &Metadata, tree: &Tree, rules: &[CrateRule]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for package in &metadata.packages {
@@ -52,7 +52,7 @@ fn refusal(
             )
         });
     }
-    // What only the tests use never reaches the product.
+    // Dev-dependencies never reach the product.
     if dependency.kind.as_deref() == Some("dev") {
         return None;
     }

@@ -3,7 +3,8 @@
 use super::tree::{TextFile, Tree};
 use super::violation::Violation;
 
-/// Titles of everything below `docs`, relative links of every Markdown file, and the documents that comments name.
+/// Checks the titles of the pages under `docs`, the relative links in every Markdown file, and the documents that
+/// comments name.
 pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
     let others = tree.files.iter().filter(|file| !file.has_extension("md"));
     let mut violations: Vec<Violation> = others.flat_map(|file| named(tree, file)).collect();
@@ -34,7 +35,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
     violations
 }
 
-/// Documents that a comment names and the tree does not have: who reads it can not look them up.
+/// Reports documents that a comment names but that do not exist in the tree.
 fn named(tree: &Tree, file: &TextFile) -> Vec<Violation> {
     let comment = if file.has_extension("rs") || file.has_extension("proto") {
         "//"
@@ -105,8 +106,7 @@ fn targets(line: &str) -> Vec<&str> {
         let inline = piece.split("](").skip(1);
         found.extend(inline.filter_map(|rest| rest.split([')', ' ']).next()));
     }
-    // A text that is itself a code span is cut at the backtick: `[`name`](target)` leaves
-    // `](target)`, found above.
+    // A link whose text is a code span is split at the backticks. The remaining `](target)` was found above.
     let definition = line
         .trim_start()
         .strip_prefix('[')
@@ -115,13 +115,13 @@ fn targets(line: &str) -> Vec<&str> {
     found
 }
 
-/// The files of code that a line names between backticks.
+/// Returns the source files that a line names in backticks.
 fn code_files(line: &str) -> impl Iterator<Item = &str> {
     let spans = line.split('`').skip(1).step_by(2);
     spans.filter(|span| span.ends_with(".rs") && !span.contains(' '))
 }
 
-/// Whether the tree has a file whose path ends so.
+/// Whether the tree has a file whose path ends with `name`.
 fn is_there(tree: &Tree, name: &str) -> bool {
     let ends_so = |path: &String| {
         path.strip_suffix(name)
@@ -150,6 +150,6 @@ fn leads_somewhere(tree: &Tree, file: &TextFile, target: &str) -> bool {
             name => parts.push(name),
         }
     }
-    // An absolute target means the root of somebody's disk or of a web site: neither is the tree.
+    // An absolute target refers to the root of a disk or a web site, not to the tree.
     !path.starts_with('/') && tree.paths.contains(&parts.join("/"))
 }

@@ -20,7 +20,7 @@ use super::violation::Violation;
 
 const RULE: &str = "module-arrows";
 
-/// Cycles in every crate, layers where the table gives them.
+/// Checks every crate for cycles, and checks the layers of the crates that declare them.
 pub(crate) fn check(sources: &Sources, layers: &[Layers]) -> Vec<Violation> {
     let mut crates: BTreeMap<&str, Vec<&Source>> = BTreeMap::new();
     for source in sources
@@ -52,12 +52,12 @@ struct UseSite {
     line: usize,
 }
 
-/// The modules of one crate and who uses whom.
+/// The dependency graph of one crate's modules.
 struct ModuleGraph {
     /// Every top-level module and its file.
     modules: BTreeMap<String, String>,
     edges: BTreeMap<String, BTreeMap<String, UseSite>>,
-    /// Imports that hide what they use.
+    /// Glob imports, which hide the modules that they use.
     hidden: Vec<Violation>,
 }
 
@@ -76,7 +76,7 @@ impl ModuleGraph {
                         .modules
                         .entry(top.clone())
                         .or_insert_with(|| file.path.clone());
-                    // `a.rs` speaks for the module rather than `a/b.rs`.
+                    // Report the module at `a.rs` rather than at `a/b.rs`.
                     if file.path.len() < kept.len() {
                         kept.clone_from(&file.path);
                     }
@@ -152,7 +152,7 @@ impl ModuleGraph {
         violations
     }
 
-    /// The shortest non-empty way along the arrows, both ends included.
+    /// Returns the shortest non-empty dependency path, including both ends.
     fn shortest_way<'a>(&'a self, from: &'a str, to: &'a str) -> Option<Vec<&'a str>> {
         let mut ways = VecDeque::from([vec![from]]);
         let mut seen = BTreeSet::new();
@@ -172,7 +172,7 @@ impl ModuleGraph {
         None
     }
 
-    /// Every module in a layer, no arrow upwards.
+    /// Checks that every module is in a layer, and that no module depends on a higher layer.
     fn against(&self, layers: &[&[&str]]) -> Vec<Violation> {
         let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
         let mut violations = Vec::new();
@@ -234,7 +234,7 @@ fn leaves(tree: &UseTree, top: Option<&str>, exports: &mut Vec<(String, String)>
 /// A name used at the root of the crate, and the line.
 type RootNameUse = (String, usize);
 
-/// Collects what `items`, standing `depth` modules below the root, use at the root.
+/// Collects the root-level names that `items` use. The items are `depth` modules below the root.
 fn in_items(items: &[Item], depth: usize, uses: &mut Vec<RootNameUse>) {
     for item in items.iter().filter(|item| !is_test_only(attributes(item))) {
         match item {
@@ -263,8 +263,8 @@ fn in_tokens(tokens: TokenStream, depth: usize, uses: &mut Vec<RootNameUse>) {
     }
 }
 
-/// Follows the path whose first segment stands at `index`, `depth` modules below the root, to the
-/// first name that stands at the root. Returns the index behind what it used.
+/// Follows the path that starts at token `index`, `depth` modules below the root, to its first root-level name.
+/// Returns the index after the consumed tokens.
 fn follow(
     tokens: &[TokenTree],
     mut index: usize,
@@ -295,7 +295,7 @@ fn follow(
             }
             _ => return index + 1,
         }
-        // `pub(crate)`, `super` in a receiver of a macro: a keyword that no path follows.
+        // The keyword does not start a path, as in `pub(crate)` or in a macro's input.
         if !is_colon(tokens.get(index + 1)) || !is_colon(tokens.get(index + 2)) {
             return index + 1;
         }

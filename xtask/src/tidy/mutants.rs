@@ -14,23 +14,23 @@ use super::violation::Violation;
 
 const PAGE: &str = "consistency/tests/mutants.md";
 
-/// Where the tables begin; they are the rest of the page.
+/// The heading at which the tables start. They fill the rest of the page.
 const BEGIN: &str = "## Rules of the core\n";
 
-/// Where rules are declared: the enum and its file.
+/// The enums that declare mutants, each with its file.
 const CORE: (&str, &str) = ("Mutant", "consistency/src/mutants.rs");
 const DISK: (&str, &str) = ("DiskMutant", "node/src/mutant.rs");
 
-/// Where the models list the rules that they can leave out.
+/// The files in which the models list the mutants that they support.
 const MODELS: [&str; 2] = [
     "jepsen-like/sim/src/model/mutants.rs",
     "jepsen-like/sim/src/model/seal/mutants.rs",
 ];
 
-/// Rounds of real processes.
+/// The file that lists the mutant runs with real processes.
 const ROUNDS: &str = "jepsen-like/cluster/src/run/mutants/list.rs";
 
-/// The tables have to say what the code says, and somebody has to look for each rule.
+/// Checks that the tables match the code, and that every mutant has a test that detects it.
 pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
     let mut violations = Vec::new();
     let Some((written, now)) = tables(tree) else {
@@ -56,7 +56,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
     violations
 }
 
-/// Writes the tables as the code has them now.
+/// Regenerates the tables from the code.
 pub(crate) fn renew(root: &Path, tree: &Tree) -> anyhow::Result<()> {
     let (written, now) =
         tables(tree).with_context(|| format!("{PAGE} has no section for the mutant tables"))?;
@@ -65,7 +65,8 @@ pub(crate) fn renew(root: &Path, tree: &Tree) -> anyhow::Result<()> {
     Ok(std::fs::write(root.join(PAGE), format!("{head}{now}"))?)
 }
 
-/// The tables as they are written, and as the code has them; `None` where there is no such page or no such code.
+/// Returns the tables in the page and the tables generated from the code. `None` if the page or the code is
+/// missing.
 fn tables(tree: &Tree) -> Option<(&str, String)> {
     let page = &tree.file(PAGE)?.text;
     let written = &page[page.find(BEGIN)?..];
@@ -92,16 +93,16 @@ fn text<'a>(tree: &'a Tree, path: &str) -> Option<&'a str> {
     tree.file(path).map(|file| file.text.as_str())
 }
 
-/// A rule that can be left out, as the code declares it.
+/// A mutant, as the code declares it.
 struct Rule<'a> {
     name: &'a str,
-    /// What its comment says.
+    /// The text of its doc comment.
     what: String,
-    /// Who finds out, where that stands beside it.
+    /// The test that detects it, if the declaration names one.
     by: &'a str,
 }
 
-/// The variants of an enum, or what a macro makes them of: `Name: Model, Script("a_claim");`.
+/// Parses the variants of an enum, or the macro entries that generate them: `Name: Model, Script("a_claim");`.
 fn rules<'a>(tree: &'a Tree, name: &str, path: &str) -> Option<Vec<Rule<'a>>> {
     let text = text(tree, path)?;
     let declared = text.split_once("\nrules! {\n");
@@ -121,13 +122,13 @@ fn rules<'a>(tree: &'a Tree, name: &str, path: &str) -> Option<Vec<Rule<'a>>> {
     Some(found)
 }
 
-/// Whether a model lists a rule of the core: its tests then show that it notices.
+/// Whether a model lists this mutant of the core. The model's tests then show that it detects the mutant.
 fn is_modelled(tree: &Tree, mutant: &str) -> Option<bool> {
     let lists = |path| Some(named(text(tree, path)?, "Mutant::").any(|(it, _)| it == mutant));
     Some(lists(MODELS[0])? | lists(MODELS[1])?)
 }
 
-/// `Simulator`, `Script("a_claim")` or `Stories("atomic")`, as the page has it.
+/// Formats `Simulator`, `Script("a_claim")` or `Stories("atomic")` for the table.
 fn finder(tree: &Tree, declared: &str) -> String {
     let folder = "consistency/tests";
     match declared.trim_end_matches("\")").split_once("(\"") {
@@ -143,7 +144,7 @@ fn finder(tree: &Tree, declared: &str) -> String {
     }
 }
 
-/// What code names behind `prefix`, each with the code that follows.
+/// Returns each identifier that follows `prefix` in the code, together with the code after it.
 fn named<'a>(code: &'a str, prefix: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
     let pieces: Vec<&str> = code.split(prefix).skip(1).collect();
     let is_part = |letter: char| letter.is_alphanumeric();
@@ -152,7 +153,7 @@ fn named<'a>(code: &'a str, prefix: &str) -> impl Iterator<Item = (&'a str, &'a 
     pieces.into_iter().map(cut)
 }
 
-/// Who finds out that a rule of a process or its disk is broken.
+/// Lists the tests that detect a mutant of a process or its disk.
 fn finders_of_disks(tree: &Tree, mutant: &str) -> Option<Vec<String>> {
     let tested = tree.files.iter().any(|file| {
         let inline = file.text.split_once("mod tests {").map_or("", |(_, it)| it);

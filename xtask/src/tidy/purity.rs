@@ -19,8 +19,8 @@ use super::violation::Violation;
 /// The package that must stay pure.
 pub(crate) const CORE: &str = "hansa-consistency";
 
-/// The only packages that may switch on the rules broken on purpose, by their own feature of that
-/// name: the harness in its simulator, and the node and its binary for the harness's real processes.
+/// The only packages whose own `mutants` feature may enable mutants. The harness needs them in its simulator, and the
+/// node and its binary need them for the harness's real processes.
 const FORWARDERS: [&str; 6] = [
     "hansa-jepsen",
     "hansa-jepsen-check",
@@ -35,8 +35,7 @@ const ROOT: &str = "consistency/src/lib.rs";
 const CLIPPY: &str = "consistency/clippy.toml";
 const MANIFEST: &str = "consistency/Cargo.toml";
 
-/// The attribute in the core's root and the list in its `clippy.toml`. A tree without a core has
-/// nothing to check.
+/// Checks the attribute in the core's root file and the list in its `clippy.toml`. A tree without a core passes.
 pub(crate) fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     if tree.file(MANIFEST).is_none() {
         return Vec::new();
@@ -116,8 +115,8 @@ fn clippy_bans(tree: &Tree) -> Vec<Violation> {
     violations
 }
 
-/// Every package the core is built from, against the list. `tree_lines` as
-/// [`super::cargo::closure`] gives them.
+/// Checks every package that the core is built from against the allowlist. `tree_lines` comes from
+/// [`super::cargo::closure`].
 pub(crate) fn check_closure(tree_lines: &str) -> Vec<Violation> {
     let mut packages: Vec<&str> = tree_lines
         .lines()
@@ -139,8 +138,8 @@ pub(crate) fn check_closure(tree_lines: &str) -> Vec<Violation> {
     violations
 }
 
-/// No package of a plain build has the feature on. `lines` as [`super::cargo::workspace_features`]
-/// gives them.
+/// Checks that no package of a default build has the `mutants` feature enabled. `lines` comes from
+/// [`super::cargo::workspace_features`].
 pub(crate) fn check_built_features(lines: &str) -> Vec<Violation> {
     let mut packages: Vec<&str> = Vec::new();
     for line in lines.lines() {
@@ -163,8 +162,8 @@ pub(crate) fn check_built_features(lines: &str) -> Vec<Violation> {
         .collect()
 }
 
-/// Nobody but those that need it forwards the feature, and nobody asks for it in a dependency or has it on
-/// by default.
+/// Checks that only the listed packages forward the `mutants` feature, and that no package enables it by default or in
+/// a dependency.
 pub(crate) fn check_forwarding(metadata: &Metadata, tree: &Tree) -> Vec<Violation> {
     let mut violations = Vec::new();
     for package in &metadata.packages {
@@ -187,7 +186,7 @@ pub(crate) fn check_forwarding(metadata: &Metadata, tree: &Tree) -> Vec<Violatio
     violations
 }
 
-/// The features of `package` that switch on the rules broken on purpose and must not.
+/// Returns the features of `package` that enable mutants but must not.
 fn wrong_features(package: &Package) -> Vec<(&str, String)> {
     let suffix = format!("/{MUTANTS}");
     let mut wrong = Vec::new();

@@ -11,9 +11,9 @@ use super::violation::Violation;
 pub(crate) struct Source {
     /// Relative to the workspace.
     pub(crate) path: String,
-    /// The content, parsed; spans tell lines.
+    /// The parsed content. Its spans have line numbers.
     pub(crate) syntax: syn::File,
-    /// The package it belongs to; empty when it stands outside of every crate.
+    /// The package that contains the file; empty if the file is outside every crate.
     pub(crate) package: String,
     /// The path of the module inside the crate's `src`; empty for the root, `None` outside of
     /// `src`.
@@ -23,7 +23,7 @@ pub(crate) struct Source {
     pub(crate) is_test: bool,
 }
 
-/// All of them.
+/// All Rust files in the tree.
 pub(crate) struct Sources {
     /// In order of their paths.
     pub(crate) files: Vec<Source>,

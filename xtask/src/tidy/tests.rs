@@ -1,4 +1,4 @@
-//! Every rule against a planted violation, and a clean tree that passes them all.
+//! Tests every rule with a deliberate violation, and checks that a clean tree passes all rules.
 
 use std::path::Path;
 
@@ -62,7 +62,7 @@ fn plant(planted: &[(&str, &str)]) -> (TempDir, Tree) {
     (folder, tree)
 }
 
-/// What the file rules say, each violation as `path:line: rule`.
+/// Runs the file rules, and returns each violation as `path:line: rule`.
 fn found(planted: &[(&str, &str)]) -> Vec<String> {
     let (_folder, tree) = plant(planted);
     let (sources, mut violations) = Sources::parse(&tree);
@@ -84,7 +84,7 @@ fn a_clean_tree_passes() {
 }
 
 #[test]
-fn a_violation_reads_path_line_rule_what() {
+fn a_violation_prints_its_path_line_rule_and_message() {
     let violation = Violation::new("a/b.rs", 7, "rule", "what");
     assert_eq!(violation.to_string(), "a/b.rs:7: rule: what");
 }
@@ -117,7 +117,7 @@ fn with_git_new_files_count_and_ignored_ones_do_not() {
 }
 
 #[test]
-fn a_file_that_does_not_parse() {
+fn a_file_that_does_not_parse_is_reported() {
     assert_eq!(
         found(&[("consistency/src/key.rs", "fn (")]),
         ["consistency/src/key.rs:1: parse"]
@@ -127,7 +127,7 @@ fn a_file_that_does_not_parse() {
 // Text.
 
 #[test]
-fn notes_to_oneself_in_code() {
+fn leftover_notes_in_code_are_reported() {
     let note = concat!("TO", "DO");
     let code = format!("//! A.\n// {note}: later\n// my{note} is a word of its own\n");
     let text = format!("{note} is a word people write about\n");
@@ -140,7 +140,7 @@ fn notes_to_oneself_in_code() {
 }
 
 #[test]
-fn machine_paths_anywhere() {
+fn machine_paths_are_reported_in_any_file() {
     let text = format!(
         "a = \"{}x\"\n-v c:{}y\n",
         concat!("/wo", "rk/"),
@@ -168,7 +168,7 @@ fn machine_paths_anywhere() {
 }
 
 #[test]
-fn registry_hosts_anywhere() {
+fn registry_hosts_are_reported_in_any_file() {
     let host = concat!("static.", "crates.io");
     assert_eq!(
         found(&[("deploy/a.yaml", &format!("x\nurl: https://{host}/x\n"))]),
@@ -210,7 +210,7 @@ fn rust_is_ascii() {
 // Tokens.
 
 #[test]
-fn unfinished_code() {
+fn unfinished_code_is_reported() {
     let code = "fn a() { todo!() }\nfn b() { unimplemented!(\"later\") }\n\
                 fn c(todo: bool) -> bool { todo != true } // todo!()\n\
                 const D: &str = \"todo!()\";\n";
@@ -221,13 +221,13 @@ fn unfinished_code() {
 }
 
 #[test]
-fn tests_switched_off_without_a_reason() {
+fn ignored_tests_without_a_reason_are_reported() {
     let code = "#[test]\n#[ignore]\nfn a() {}\n#[test]\n#[ignore = \"needs root\"]\nfn b() {}\n";
     assert_eq!(found(&[("a.rs", code)]), ["a.rs:2: ignored-test"]);
 }
 
 #[test]
-fn warnings_silenced() {
+fn silenced_warnings_are_reported() {
     let code = "#[allow(dead_code)]\nfn a() {}\n\
                 #[cfg_attr(test, allow(unused_variables))]\nfn b() {}\n\
                 #[allow(clippy::too_many_arguments)]\nfn c() {}\n";
@@ -259,7 +259,7 @@ fn test_files_are_recognized_by_their_folder_or_their_declaration() {
 const UP: &str = "consistency/src/replica.rs";
 const DOWN: &str = "consistency/src/key.rs";
 
-/// What the rule on modules says where no crate has layers.
+/// Runs the module rule without any layers, and returns its violations.
 fn cycles_told(planted: &[(&str, &str)]) -> Vec<Violation> {
     let (_folder, tree) = plant(planted);
     modules::check(&Sources::parse(&tree).0, &[])
@@ -270,9 +270,10 @@ fn cycles(planted: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn modules_that_use_each_other() {
+fn module_cycles_are_reported() {
     let cycle = [format!("{DOWN}:1: module-arrows")];
-    // By its path, through a re-export of the root, from below, in a group, in a macro call.
+    // The cycle is found through a path, a re-export of the root, a submodule, a grouped import and
+    // a macro call.
     assert_eq!(
         cycles(&[(DOWN, "use crate::replica::Replica; pub struct Key;")]),
         cycle
@@ -305,7 +306,7 @@ fn modules_that_use_each_other() {
 }
 
 #[test]
-fn arrows_one_way_and_inside_of_a_module_are_fine() {
+fn one_way_dependencies_and_dependencies_within_a_module_are_allowed() {
     let child = "consistency/src/key/part.rs";
     assert_eq!(
         found(&[(
@@ -331,7 +332,7 @@ fn arrows_one_way_and_inside_of_a_module_are_fine() {
 }
 
 #[test]
-fn a_wing_of_the_replica_is_named_only_within_it() {
+fn a_replica_subsystem_is_named_only_within_itself() {
     let told = |file: &str, text: &str| {
         let (_folder, tree) = plant(&[(&format!("consistency/src/replica/{file}"), text)]);
         wings::check(&Sources::parse(&tree).0).len()
@@ -344,7 +345,7 @@ fn a_wing_of_the_replica_is_named_only_within_it() {
 }
 
 #[test]
-fn a_wing_changes_the_replica_only_through_those_below_it() {
+fn a_subsystem_changes_the_replica_only_through_lower_subsystems() {
     let told = |file: &str, method: &str| {
         let (_folder, tree) = plant(&[
             (
@@ -370,7 +371,7 @@ fn a_wing_changes_the_replica_only_through_those_below_it() {
 }
 
 #[test]
-fn a_long_cycle_is_told_once_with_its_way() {
+fn a_long_cycle_is_reported_once_with_its_path() {
     let violations = cycles_told(&[
         ("consistency/src/a.rs", "use crate::b;"),
         ("consistency/src/b.rs", "\nuse crate::c;"),
@@ -383,7 +384,7 @@ fn a_long_cycle_is_told_once_with_its_way() {
 }
 
 #[test]
-fn a_glob_of_the_root_hides_arrows() {
+fn a_glob_import_of_the_root_is_reported() {
     assert_eq!(
         found(&[(DOWN, "use crate::*;")]),
         [format!("{DOWN}:1: module-arrows")]
@@ -453,7 +454,7 @@ fn the_core_and_the_node_keep_to_their_layers() {
 }
 
 #[test]
-fn a_module_stands_in_one_layer() {
+fn a_module_belongs_to_only_one_layer() {
     for (package, layers) in arrows::LAYERS {
         let mut modules = layers.concat();
         modules.sort_unstable();
@@ -524,7 +525,7 @@ fn no_package_is_on_both_lists() {
 }
 
 #[test]
-fn rules_broken_on_purpose_stay_out_of_the_product() {
+fn mutants_stay_out_of_the_product() {
     let clean =
         "hansa v0.1.0 (/x)|default\nhansa-consistency v0.1.0 (/x)|\n\nbytes v1.0.0|std (*)\n";
     assert_eq!(short(purity::check_built_features(clean)), [""; 0]);
@@ -579,7 +580,7 @@ fn crates_use_only_what_their_row_allows() {
 }
 
 #[test]
-fn crates_name_only_the_outside_crates_they_may() {
+fn crates_use_only_allowed_external_crates() {
     let outside = |name: &str, kind: &str| {
         format!("\"dependencies\": [{{\"name\": \"{name}\", \"kind\": {kind}}}]")
     };
@@ -643,7 +644,7 @@ fn documents_have_one_title() {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_must_resolve() {
     let lost = "# One\n\n[a](b.md) [c](../consistency)\n[`d`](gone/e.md#f)\n";
     assert_eq!(
         found(&[("docs/a.md", lost)]),
@@ -673,7 +674,7 @@ fn links_lead_somewhere() {
 }
 
 #[test]
-fn tables_of_mutants_are_renewed_from_the_code() {
+fn mutant_tables_are_regenerated_from_the_code() {
     let planted = [
         (
             "consistency/tests/mutants.md",

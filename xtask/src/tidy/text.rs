@@ -5,14 +5,14 @@ use super::violation::Violation;
 
 // The banned words are put together from halves, so that this file passes its own rules.
 
-/// Notes to oneself: do it, or write an issue.
+/// Markers of leftover notes. Do the work or file an issue instead.
 const NOTES: &[&str] = &[
     concat!("FIX", "ME"),
     concat!("XX", "X"),
     concat!("TO", "DO"),
 ];
 
-/// A document that is not in the tree: the reason that stands there belongs into the line instead.
+/// The name of a document outside the tree. State the reason in place instead of citing it.
 const ELSEWHERE: &str = concat!("DES", "IGN");
 
 /// Files that are code in the sense of [`NOTES`].
@@ -25,7 +25,8 @@ const MACHINE_FOLDERS: &[&str] = &[
     concat!("/ho", "me/"),
 ];
 
-/// Package registries. Where packages come from is the business of the machine that builds.
+/// Hosts of package registries. The build machine, not the repository, decides where packages come
+/// from.
 const REGISTRY_HOSTS: &[&str] = &[
     concat!("index.", "crates.io"),
     concat!("static.", "crates.io"),
@@ -36,8 +37,8 @@ const REGISTRY_HOSTS: &[&str] = &[
     concat!("proxy.", "golang.org"),
 ];
 
-/// What `Cargo.lock` says of every package that does not come from this tree. A mirror of one
-/// machine says something else.
+/// The source that `Cargo.lock` must list for every external package. A local mirror would write a
+/// different source.
 const LOCKED_SOURCE: &str = concat!(
     "registry+https://github.com/rust-lang/",
     "crates.io",
@@ -137,7 +138,7 @@ fn source_replacement(file: &TextFile) -> Vec<Violation> {
     violations
 }
 
-/// Whether `word` stands in `line` with no letter, digit or underscore beside it.
+/// Whether `line` contains `word` with no adjacent letter, digit or underscore.
 fn has_word(line: &str, word: &str) -> bool {
     let is_part = |character: char| character.is_alphanumeric() || character == '_';
     line.match_indices(word).any(|(start, _)| {

@@ -75,8 +75,7 @@ fn judge_allow(line: usize, lints: &Group, report: Report<'_>) {
     }
 }
 
-/// `#[ignore]` with nothing behind it. `#[ignore = "why"]` is fine: the reason is printed with the
-/// test.
+/// Reports a bare `#[ignore]`. `#[ignore = "why"]` is allowed, because the reason is printed with the test.
 fn judge_ignore(attribute: Option<&TokenTree>, report: Report<'_>) {
     let Some(TokenTree::Group(group)) = attribute else {
         return;

@@ -36,7 +36,8 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Reads the tree under `root`: what git tracks or would track, else every file but `target`.
+    /// Reads the files under `root` that git tracks or would track. Without git, reads every file outside
+    /// `target`.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Tree> {
         let mut names = if root.join(".git").exists() {
             git_files(root)?
@@ -51,15 +52,14 @@ impl Tree {
         };
         for path in names {
             let full = root.join(&path);
-            // A link is not a file of ours, and a file git still lists may be deleted in the
-            // working tree.
+            // Skip symbolic links, and files that git lists but that were deleted from the working tree.
             if !full.symlink_metadata().is_ok_and(|found| found.is_file()) {
                 continue;
             }
             let folders = Path::new(&path).ancestors().filter_map(Path::to_str);
             tree.paths.extend(folders.map(str::to_owned));
             let bytes = std::fs::read(&full).with_context(|| format!("cannot read {path}"))?;
-            // Anything else is data, and what a program wrote has its own style: the rules are about our text.
+            // The rules apply only to our own text, not to generated or binary files.
             if path.contains("/generated/") {
                 continue;
             }
@@ -87,8 +87,7 @@ impl Tree {
     }
 }
 
-/// Tracked files and new ones that no ignore rule covers, so that a rule speaks before the commit
-/// and not after.
+/// Lists tracked files and new files that are not ignored, so that violations are found before the commit.
 fn git_files(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut command = Command::new("git");
     // A build machine may have checked out as another user; we only list names.

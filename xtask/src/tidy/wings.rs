@@ -16,7 +16,7 @@ use super::violation::Violation;
 const RULE: &str = "wings";
 const REPLICA: &str = "consistency/src/replica";
 const DISPATCH: &str = "dispatch";
-/// From bottom to top. All other files lie below them.
+/// The subsystems, from lowest to highest. Files outside any subsystem rank below all of them.
 const WINGS: [&str; 7] = [
     "logs",
     "eventual",
@@ -27,10 +27,10 @@ const WINGS: [&str; 7] = [
     DISPATCH,
 ];
 
-/// A file of the replica, and the place in [`WINGS`] of its wing.
+/// A file of the replica, and the index of its subsystem in [`WINGS`].
 type Placed<'a> = (&'a Source, Option<usize>);
 
-/// Every path through a wing that stands outside of it, and every call upwards.
+/// Reports every path into a subsystem from outside it, and every call to a higher subsystem.
 pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
     let files = sources.files.iter().filter(|it| !it.is_test);
     let files: Vec<Placed> = files.filter_map(placed).collect();
@@ -77,7 +77,7 @@ fn items_of(file: &Source) -> impl Iterator<Item = &Item> {
     items.filter(|it| !is_test_only(attributes(it)))
 }
 
-/// The methods of `Replica` that take it or the turn to change it.
+/// Returns the methods of `Replica` that take the replica or the current step by mutable reference.
 fn changing_methods(file: &Source) -> Vec<String> {
     let of_replica = items_of(file).filter_map(|item| match item {
         Item::Impl(it) if it.self_ty.to_token_stream().to_string() == "Replica" => Some(&it.items),
@@ -94,11 +94,11 @@ fn changing_methods(file: &Source) -> Vec<String> {
     of_replica.flatten().filter_map(changing).collect()
 }
 
-/// How code reaches beyond itself.
+/// A reference to other code.
 enum Use {
-    /// By a path through the wing at this place.
+    /// A path into the subsystem with this index.
     Path(usize),
-    /// By calling this method on `self` or on a `replica`.
+    /// A call of this method on `self` or on a `replica`.
     Call(String),
 }
 
