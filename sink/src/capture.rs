@@ -64,7 +64,7 @@ pub(crate) struct Backup {
     pub(crate) provider: Option<Provider>,
 }
 
-/// What all tasks of one backup share.
+/// The state that all tasks of one backup share.
 struct Job<C> {
     settings: Backup,
     cluster: C,

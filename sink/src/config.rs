@@ -21,7 +21,7 @@ use backup::BackupTable;
 use sink::Sink;
 pub(crate) use sink::SinkKind;
 
-/// The one format of the file that this version reads.
+/// The only file format that this version reads.
 const FORMAT: u32 = 1;
 
 pub(crate) struct Config {
@@ -119,7 +119,8 @@ impl Config {
     }
 }
 
-/// The parser's own text quotes the line, and a value of the wrong type: either may be a secret that was put there by mistake.
+/// Describes a parse error without the parser's own message. That message quotes the line and any value of the wrong type, and
+/// either may be a misplaced secret.
 fn unparsed(text: &str, error: &toml::de::Error) -> anyhow::Error {
     let before = error.span().map_or(0, |span| span.start);
     let line = 1 + text.bytes().take(before).filter(|&it| it == b'\n').count();

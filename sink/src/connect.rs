@@ -64,7 +64,7 @@ impl ConnectionOptions {
         self.endpoints.iter().map(url).collect()
     }
 
-    /// An address without a scheme speaks TLS where there are certificates, as for `hansa`.
+    /// As in the `hansa` CLI, an address without a scheme uses TLS if certificates are configured.
     pub(crate) fn url(&self, address: &str) -> String {
         let address = address.trim();
         match (address.contains("://"), &self.certs) {

@@ -21,19 +21,21 @@ use crate::follow::{
 };
 use crate::health::Dependency;
 
-/// How many subjects one window may have: some 100 MB with keys of usual length.
+/// The maximum number of subjects in one window. They need about 100 MB with keys of typical length.
 const SUBJECTS_MAX: usize = 1_000_000;
 
-/// How long a subject may be, in bytes: it becomes part of a key, which has at most 4096. Longer ones count by their beginning.
+/// The maximum length of a subject, in bytes. A subject becomes part of a key, which is limited to 4096 bytes. Longer subjects
+/// are truncated.
 const SUBJECT_BYTES_MAX: usize = 2048;
 
-/// How long an alert's row lives: as long as a restart can read back by default, so that it finds what was alerted.
+/// The time to live of an alert's row. It equals the default change history, so a restarted sink finds the alerts that it has
+/// already raised.
 const ALERT_LIVES: Duration = Duration::from_secs(24 * 3600);
 
 /// The largest size of saved counts. A value can have at most 1 MiB.
 const SAVED_BYTES_MAX: usize = 900 << 10;
 
-/// What is counted, and where alerts go.
+/// The rule for counting writes, and the destination of the alerts.
 pub(crate) struct AlertRule {
     /// The top-level field of JSON values to count by; `None` for the partition key.
     pub(crate) field: Option<String>,
@@ -129,7 +131,7 @@ pub(crate) async fn run(client: &Client, source: &Source, rule: &AlertRule) -> a
             value: page.cursor.to_string().into(),
             time_ms: cursor_time_ms(&page, last.as_ref().and_then(|it| it.time_ms)),
         };
-        // A stream from now begins with a page without changes.
+        // A stream that starts now begins with an empty page.
         let before = last.replace(after.clone()).unwrap_or_else(|| after.clone());
         for change in &page.changes {
             let Some(subject) = rule.subject(change) else {
@@ -242,9 +244,9 @@ impl Window {
 }
 
 impl AlertRule {
-    /// What a change counts for: nothing if it is a delete, or lacks the field.
+    /// Returns the subject that a change counts toward. `None` if the change is a delete or lacks the field.
     fn subject(&self, change: &Change) -> Option<Bytes> {
-        // A value whose time to live is over when it is told comes as an end: it was written all the same.
+        // A value that has already expired is delivered as an expiration, but it still counts as a write.
         if !matches!(change.kind, ChangeKind::Put | ChangeKind::End) {
             return None;
         }
@@ -266,7 +268,7 @@ impl AlertRule {
     }
 }
 
-/// Writes and prints an alert, unless its row shows that an earlier run has.
+/// Writes and prints an alert, unless its row shows that an earlier run has raised it.
 async fn alert(
     client: &Client,
     source: &Source,
@@ -305,7 +307,7 @@ async fn alert(
         .context("cannot write the alert to standard output")
 }
 
-/// Makes a call that may be repeated until it is answered, or refused for good.
+/// Repeats an idempotent call until it succeeds or fails permanently.
 async fn insist<R: Send + 'static>(
     source: &Source,
     call: impl Fn() -> Call<R>,

@@ -12,10 +12,10 @@ use uuid::Uuid;
 
 use crate::clock::milliseconds;
 
-/// The last millisecond of the year 9999, behind which RFC 3339 has no spelling.
+/// The last millisecond of the year 9999, which is the latest time that RFC 3339 can express.
 const TIME_MS_MAX: i64 = 253_402_300_799_999;
 
-/// What a change holds, by the media type that its bytes allow.
+/// The data of a change, classified by media type.
 pub(crate) enum Payload {
     Json(Bytes),
     Text(Bytes),
@@ -23,7 +23,7 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    /// Nothing for a delete, an end, and a row that only is there: an element of a set, a flag.
+    /// Returns `None` for a delete, an expiration, and a row without a value, such as a set element or a flag.
     pub(crate) fn of(change: &Change) -> Option<Payload> {
         let json = |it: Json| Some(Payload::Json(it.to_string().into()));
         match &change.value {
@@ -42,7 +42,8 @@ impl Payload {
         }
     }
 
-    /// JSON is what a strict parser takes whole: one value that is nested without end must not spoil its batch at the receiver.
+    /// The bytes count as JSON only if a strict parser accepts all of them. One deeply nested value must not make the receiver
+    /// reject its whole batch.
     fn of_bytes(bytes: Bytes) -> Payload {
         if serde_json::from_slice::<Json>(&bytes).is_ok() {
             Payload::Json(bytes)
@@ -73,15 +74,15 @@ pub(crate) fn field(change: &Change) -> Option<Bytes> {
     Some([holds.as_bytes(), b":", name].concat().into())
 }
 
-/// Whether the row holds nothing after the change.
+/// Whether the row is absent after the change.
 pub(crate) fn is_gone(change: &Change) -> bool {
     matches!(change.kind, ChangeKind::Delete | ChangeKind::End)
 }
 
-/// A hash of row, version and time of the write, none of which depends on where it is read.
+/// Returns the event ID: a hash of the row, the version and the time of the write. It is the same at every node.
 ///
-/// The time tells apart writes of a type that merges, which were read as one version. A value that was erased keeps its version, so
-/// it counts whether the row is gone.
+/// The time distinguishes writes to a merging type that were read as one version. An erased value keeps its version, so the hash
+/// also includes whether the row is absent.
 pub(crate) fn id(change: &Change) -> Uuid {
     hash([
         &change.key.partition[..],
@@ -94,7 +95,7 @@ pub(crate) fn id(change: &Change) -> Uuid {
     ])
 }
 
-/// A name for these parts in this order.
+/// Derives a UUID from a sequence of byte strings.
 pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Uuid {
     let mut name = Vec::new();
     for part in parts {
@@ -104,7 +105,7 @@ pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Uuid {
     Uuid::new_v5(&Uuid::NAMESPACE_OID, &name)
 }
 
-/// The attributes but `datacontenttype`: each a string, or a boolean.
+/// Returns all attributes except `datacontenttype`. Each is a string or a boolean.
 pub(crate) fn attributes(keyspace: &str, change: &Change) -> Vec<(&'static str, Json)> {
     let mut all = vec![
         ("specversion", json!("1.0")),
@@ -136,7 +137,7 @@ pub(crate) fn time(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// Any bytes as a string that the type system allows, and that percent-decoding turns back into them.
+/// Escapes arbitrary bytes as a valid CloudEvents string. Percent-decoding restores the bytes.
 pub(crate) fn text(bytes: &[u8]) -> String {
     let escape = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_parser_may_choke_on_is_no_json() {
+    fn values_that_a_parser_may_reject_are_not_sent_as_json() {
         let deep = "[".repeat(500) + &"]".repeat(500);
         for text in ["", "{} {}", "1e999", r#""\ud800""#, &deep] {
             let data = Payload::of_bytes(text.to_owned().into());
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_behind_the_year_9999_is_its_end() {
+    fn a_time_after_the_year_9999_is_clamped() {
         let far = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(1 << 48);
         assert_eq!(time(far), "9999-12-31T23:59:59.999Z");
     }

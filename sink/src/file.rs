@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
-/// How long a file of settings or secrets may be: a wrong path must not fill the memory.
+/// The maximum size of a file of settings or secrets. A wrong path must not fill the memory.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A small file, without the byte order mark that editors of Windows put first.
+/// Reads a small file, and removes the byte order mark that Windows editors add.
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)

@@ -11,10 +11,10 @@ use hansa_client::{Applied, ChangePage, Changes, Client, Error, Start};
 use crate::health::{Dependency, Health};
 pub(crate) use history::{HistoryProbe, STABLE_LAG, cursor_time_ms, is_caught_up, is_too_old};
 
-/// How long to pause before a call is made again: as long as a stream does.
+/// The pause before a call is retried. It equals the pause of the SDK's change streams.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 
-/// A sink's name, and what it follows.
+/// A sink's name, and the changes that it follows.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) name: String,
@@ -23,7 +23,7 @@ pub(crate) struct Source {
     pub(crate) health: Arc<Health>,
 }
 
-/// Pages of changes, over errors that pass.
+/// Reads pages of changes, and retries after temporary errors.
 pub(crate) struct Follower<'a> {
     source: &'a Source,
     changes: Changes,
@@ -53,7 +53,7 @@ impl Source {
 }
 
 impl Follower<'_> {
-    /// The next page. Loses nothing when the future is dropped.
+    /// Returns the next page. Dropping the future does not lose a page.
     pub(crate) async fn next(&mut self) -> anyhow::Result<ChangePage> {
         let health = &self.source.health;
         loop {
@@ -97,7 +97,7 @@ impl Follower<'_> {
     }
 }
 
-/// Whether a call that may be repeated is made again after this error.
+/// Whether an idempotent call should be retried after this error.
 pub(crate) fn may_pass(error: &Error) -> bool {
     Changes::goes_on_after(error) || error.applied() == Applied::Maybe
 }

@@ -32,7 +32,8 @@ const KEY_BYTES_MAX: usize = 4096;
 /// The cluster's limit for a value, in bytes.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// How many puts are under way at once: enough to share a node's syncs, and well below the 1024 of one connection.
+/// The maximum number of puts in flight. It is enough to share a node's disk syncs, and well below a connection's
+/// limit of 1024.
 const PUTS_MAX: usize = 128;
 
 /// Options of the import command.
@@ -67,10 +68,11 @@ struct ParquetInput {
 
 type Rows = mpsc::Receiver<(Key, Bytes)>;
 
-/// Reads the file twice, so that one which can not be read to its end changes nothing.
+/// Reads the file twice, so that nothing is written if any part of the file is unreadable.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let unread = || format!("{}: nothing was imported", options.table.file.display());
-    // While only the file is read, a panic is the reader's way to say that it is damaged: `finish` tells that.
+    // In the first pass, a panic means that the Parquet reader has found damage. `finish` reports it, so the panic
+    // message is suppressed.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let (mut rows, reading) = options.table.read();
@@ -102,7 +104,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 async fn put(client: &Client, options: &Options, mut rows: Rows) -> anyhow::Result<u64> {
     let (mut puts, mut keys, mut count) = (JoinSet::new(), HashSet::new(), 0_u64);
     while let Some((key, value)) = rows.recv().await {
-        // A key's later row waits for its earlier one, so that the last one stays.
+        // A later row waits for the earlier row with the same key, so that the last row wins.
         if keys.len() >= PUTS_MAX || keys.contains(&key) {
             settle(&mut puts).await?;
             keys.clear();

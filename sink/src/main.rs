@@ -105,7 +105,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// No signal is handled: every sink may be killed at any moment, and goes on from what it has saved.
+/// Signals are not handled: every sink may be killed at any moment, and resumes from its saved position.
 async fn run(file: &Path) -> anyhow::Result<ExitCode> {
     let config = Config::read(file).with_context(|| file.display().to_string())?;
     let client = config.connection.client().await?;

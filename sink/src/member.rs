@@ -22,10 +22,11 @@ use crate::follow::{PAUSE, Source, may_pass};
 use crate::health::Dependency;
 use gate::Gate;
 
-/// How long a pull waits for a change: as long as a stream's call does.
+/// How long a pull waits for a change. It equals the wait of the SDK's change streams.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// How much longer than the timeout a node waits for the answer: for the pull's way here, and the answer's way back.
+/// Added to the sink's timeout to get the acknowledgment timeout. It covers the transit of the pull's reply and of the
+/// acknowledgment.
 const ANSWER_MARGIN: Duration = Duration::from_secs(5);
 
 /// The longest time between pulls during an outage. After 5 s without a pull, a node gives up its slices and forgets which
@@ -35,7 +36,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The number of changes that are pulled to choose a probe from.
 const PROBE_CHOICES: u32 = 32;
 
-/// The consumer, and how its changes are taken.
+/// The consumer, and the settings for pulling its changes.
 #[derive(Clone)]
 pub(crate) struct Membership {
     pub(crate) spec: ConsumerSpec,
@@ -64,7 +65,7 @@ pub(crate) enum Verdict {
     Postponed,
 }
 
-/// What a delivery has shown about the destination's availability.
+/// The destination's availability, as observed by a delivery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Contact {
     Unknown,
@@ -95,7 +96,7 @@ impl DeliveryOutcome {
     }
 }
 
-/// What a pull has shown about the consumer's position.
+/// The consumer's position, as observed by a pull.
 #[derive(Clone, Copy)]
 pub(crate) struct Position {
     /// See [`Consumer::generation`].

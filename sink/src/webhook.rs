@@ -47,8 +47,8 @@ use identity::RequestIds;
 pub(crate) use sign::Secrets;
 use suspects::Suspects;
 
-/// Over how many requests the changes of a pull that have failed before are spread. So a change at which the receiver refuses whole
-/// batches is alone after a few tries, and takes no others along into the dead letters.
+/// The number of requests over which the retried changes of a pull are spread. A change that makes the receiver reject whole
+/// batches is then isolated after a few tries, and does not turn other changes into dead letters.
 const RETRY_REQUESTS: usize = 8;
 
 /// The receiver wants no more requests.
@@ -93,13 +93,13 @@ pub(crate) struct Webhook {
 struct Event {
     #[serde(flatten)]
     members: BTreeMap<&'static str, Json>,
-    /// JSON as it was written: parsing it would round large numbers.
+    /// The JSON exactly as it was written, because parsing would round large numbers.
     #[serde(rename = "data", skip_serializing_if = "Option::is_none")]
     json: Option<Box<RawValue>>,
 }
 
 impl Webhook {
-    /// Its errors do not repeat the address, which may hold a password.
+    /// Errors do not quote the address, which may contain a password.
     pub(crate) fn new(
         source: &Source,
         address: &str,
@@ -115,7 +115,7 @@ impl Webhook {
             .redirect(redirect::Policy::none())
             .timeout(timeout);
         if url.scheme() == "http" {
-            // Plain requests need no authorities, and a machine without any could not make the client.
+            // Plain HTTP needs no CA certificates, and building the client would fail on a machine that has none.
             http = http.tls_certs_only([]);
         }
         let http = http.build().context(

@@ -220,7 +220,7 @@ async fn snapshot(
     shard: u32,
     started_ms: u64,
 ) -> Result<Option<Snapshot>, Error> {
-    // A node without a quorum may have been evicted without knowing it, and the stable time then passes it by.
+    // A node without a quorum may have been evicted without knowing it, and the stable time then advances without it.
     if !node.status.strong_available {
         let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
         if admin.read_log(keyspace, "").await?.through_ms < started_ms {

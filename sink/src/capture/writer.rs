@@ -40,7 +40,7 @@ const EXTRA_FULL_EVERY_MS: u64 = 600_000;
 /// The pause after a failed sweep, which lists the whole archive.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
 
-/// What the writer knows about one keyspace besides the catalog.
+/// The writer's state for one keyspace, apart from the catalog.
 #[derive(Default)]
 struct Progress {
     is_copying: bool,

@@ -20,23 +20,24 @@ use crate::lake::{Lake, TableLocation};
 use crate::member::Membership;
 use crate::webhook::{Filter, Mode, Secrets, Webhook};
 
-/// How often a lake commits unless told: files of some size, and still fresh enough for reports.
+/// The default commit interval of a Delta table. It gives reasonably large files that are still fresh enough for reports.
 const EVERY: Duration = Duration::from_secs(300);
 
-/// The times of `every` and `window`. Level stable moves on about once a second; a restart reads that far back, and nodes keep a day
-/// of history by default.
+/// The range of `every` and `window`. Level stable advances about once a second. A restart rereads one such period, and nodes keep a
+/// day of history by default.
 const SPANS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(12 * 3600);
 
-/// How long an answer is waited for unless told: the least that Standard Webhooks recommends.
+/// The default response timeout, which is the minimum that Standard Webhooks recommends.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The times of `timeout`: well within the ten minutes that a node waits for an answer at most.
+/// The range of `timeout`. It is well below a node's maximum acknowledgment timeout of ten minutes.
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(300);
 
-/// How many changes a request has at most unless told: small orders then stay near the 20 kB that Standard Webhooks recommends.
+/// The default maximum number of changes in a request. With small values, a request then stays near the 20 kB that Standard Webhooks
+/// recommends.
 const BATCH: u32 = 20;
 
-/// How many changes a node hands out at once.
+/// The maximum number of changes that a node returns in one pull.
 const BATCH_MAX: u32 = 1000;
 
 /// The number of batches that a webhook or Kafka sink delivers at once.
@@ -56,7 +57,7 @@ const OF_MEMBERS: &[&str] = &[
     "slices",
 ];
 
-/// What a sink does with its changes.
+/// The kind of a sink, with its settings.
 pub(crate) enum SinkKind {
     Lake(Lake),
     Detect(AlertRule),
@@ -139,7 +140,7 @@ impl Sink {
         }
     }
 
-    /// Refuses the settings of other kinds, which would do nothing.
+    /// Rejects settings that belong to other kinds of sink, because they would have no effect.
     fn takes_only(&self, kind: &str, own: &[&[&str]]) -> anyhow::Result<()> {
         for (setting, is_given) in [
             ("every", self.every.is_some()),
@@ -233,7 +234,7 @@ impl Sink {
         Ok(SinkKind::Kafka(membership, topic))
     }
 
-    /// With the kind's defaults for `start` and `batch`.
+    /// Builds the consumer settings. `start` and `batch` are the defaults for this kind of sink.
     fn membership(&self, start: Beginning, batch: u32) -> anyhow::Result<Membership> {
         let (from, batch) = (&self.from, self.batch.unwrap_or(batch));
         ensure!(

@@ -13,7 +13,7 @@ use crate::event::{self, Payload};
 /// The header that contains the generation of the consumer that delivered the change.
 pub(super) const GENERATION_HEADER: &str = "hansa-generation";
 
-/// How the key of a row of several parts begins.
+/// The prefix of the message key of a row that has several parts.
 const PARTS_BEGIN: &[u8] = b"[\"";
 
 /// The event attributes that correspond to the parts of a key.

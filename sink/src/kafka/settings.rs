@@ -10,10 +10,10 @@ use rdkafka::error::KafkaError;
 use rdkafka_sys::RDKafkaConfRes;
 use toml::{Table, Value};
 
-/// How long a topic's name may be, by Kafka.
+/// Kafka's limit for the length of a topic name.
 const TOPIC_BYTES_MAX: usize = 249;
 
-/// What the sink's promises rest on, with librdkafka's other names for it.
+/// The settings on which the sink's guarantees depend, including their aliases in librdkafka. Users cannot change them.
 const FIXED: &[&str] = &[
     "bootstrap.servers",
     "metadata.broker.list",
@@ -26,12 +26,12 @@ const FIXED: &[&str] = &[
     "transactional.id",
 ];
 
-/// Where the sink differs from librdkafka unless told.
+/// The defaults that differ from librdkafka's.
 const DEFAULTS: &[(&str, &str)] = &[
     ("client.id", "hansa-sink"),
-    // Java's: Kafka Streams joins topics only if their keys are spread alike.
+    // The Java client's partitioner. Kafka Streams can join topics only if their keys are partitioned alike.
     ("partitioner", "murmur2_random"),
-    // Above any change of Hansa, so that the topic's own limit decides.
+    // Larger than any Hansa change, so that only the topic's own limit applies.
     ("message.max.bytes", "8388608"),
 ];
 
@@ -51,7 +51,7 @@ const LOG_LEVELS: [RDKafkaLogLevel; 8] = [
     RDKafkaLogLevel::Debug,
 ];
 
-/// A topic, and how it is reached.
+/// A topic and its connection settings.
 #[derive(Clone)]
 pub(crate) struct Topic {
     pub(super) name: String,
@@ -155,7 +155,7 @@ fn is_topic(name: &str) -> bool {
     name.len() <= TOPIC_BYTES_MAX && name.chars().all(is_plain) && !["", ".", ".."].contains(&name)
 }
 
-/// TOML reads a name with dots and without quotes as tables within tables.
+/// Flattens nested tables, because TOML parses an unquoted name with dots as nested tables.
 fn add(settings: &mut ClientConfig, prefix: &str, table: &Table) -> anyhow::Result<()> {
     for (name, value) in table {
         let name = format!("{prefix}{name}");
@@ -168,7 +168,7 @@ fn add(settings: &mut ClientConfig, prefix: &str, table: &Table) -> anyhow::Resu
             Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
             _ => bail!("`kafka`: {name} must be a string, a number or a boolean"),
         };
-        // librdkafka also takes a topic's settings with this before them.
+        // librdkafka also accepts a topic's settings with this prefix.
         ensure!(
             !FIXED.contains(&name.strip_prefix("topic.").unwrap_or(&name)),
             "`kafka`: {name} is managed by the sink and cannot be changed: remove it"
@@ -178,7 +178,7 @@ fn add(settings: &mut ClientConfig, prefix: &str, table: &Table) -> anyhow::Resu
     Ok(())
 }
 
-/// librdkafka's own text quotes a value that it does not take.
+/// Describes a configuration error without librdkafka's own message, which quotes the rejected value.
 pub(super) fn refusal(error: KafkaError) -> anyhow::Error {
     match error {
         KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, _, name, _) => {

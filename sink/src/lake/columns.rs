@@ -31,7 +31,7 @@ pub(super) struct Day {
     pub(super) rows: RecordBatch,
 }
 
-/// One row of the table: a change, or one of its values where it has several.
+/// One row of the table. A change with several values has one row for each value.
 struct Row<'a> {
     position: i64,
     change: &'a Change,
@@ -39,7 +39,7 @@ struct Row<'a> {
     value: Option<&'a Bytes>,
 }
 
-/// A column's type, and what it holds of a row.
+/// A column's type, and the function that extracts its value from a row.
 enum Cell {
     Text(fn(&Row) -> Option<String>),
     Binary(fn(&Row) -> Option<Bytes>),
@@ -132,7 +132,7 @@ fn rows(position: i64, change: &Change) -> Vec<Row<'_>> {
     }
 }
 
-/// About how much memory a change takes.
+/// Estimates the memory that a change uses.
 pub(super) fn bytes(change: &Change) -> usize {
     let held = rows(0, change)
         .into_iter()

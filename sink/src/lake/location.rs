@@ -24,7 +24,7 @@ pub(crate) enum TableLocation {
 }
 
 impl TableLocation {
-    /// Its errors do not repeat the address, which may hold a password.
+    /// Errors do not quote the address, which may contain a password.
     pub(crate) fn parse(address: &str) -> anyhow::Result<TableLocation> {
         match address.split_once("://") {
             Some(("file", folder)) if folder.starts_with('/') => {

@@ -8,13 +8,13 @@ use reqwest::{Response, StatusCode};
 use serde_json::Value as Json;
 use uuid::Uuid;
 
-/// How much of a body is read: many times the ids of the largest batch.
+/// The maximum number of bytes read from a response body. It is many times the size of the IDs of the largest batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The least wait that `Retry-After` brings about: without one, all tries would be used up at once.
+/// The minimum delay for `Retry-After`. Without it, all tries could be used up at once.
 const AFTER_MIN: Duration = Duration::from_secs(1);
 
-/// The longest wait that a node takes.
+/// The longest retry delay that a node accepts.
 const AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// The result of one request. `why` goes into logs and dead letters, so it contains nothing that the receiver wrote.
@@ -92,7 +92,7 @@ impl WebhookResponse {
     }
 }
 
-/// Without the address, whose path and query may be secrets.
+/// Describes a request error without the URL, whose path and query may be secret.
 fn unanswered(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "the webhook did not respond within `timeout`".to_owned();
@@ -133,7 +133,7 @@ fn named(body: &[u8], sent: &[Uuid]) -> Result<HashSet<Uuid>, String> {
     })
 }
 
-/// Seconds or a date, as RFC 9110 says in 10.2.3.
+/// Parses a number of seconds or a date (RFC 9110, section 10.2.3).
 fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
     let after = if !header.is_empty() && header.bytes().all(|it| it.is_ascii_digit()) {
         header.parse().map_or(AFTER_MAX, Duration::from_secs)
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_list_of_sent_ids_fails_some() {
+    fn only_a_list_of_sent_ids_fails_individual_events() {
         let sent = [Uuid::new_v4(), Uuid::new_v4()];
         let failed = |body: &str| named(body.as_bytes(), &sent).ok();
         for body in ["", "OK", "[]", "{}", r#"{"failed":null}"#] {

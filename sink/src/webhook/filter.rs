@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use serde_json::Value as Json;
 
-/// For each top-level field, the values of which it has to equal one.
+/// Top-level fields, each with its allowed values.
 pub(crate) struct Filter(Vec<(String, Vec<Json>)>);
 
 impl Filter {
@@ -27,7 +27,7 @@ impl Filter {
         Ok(Filter(filter))
     }
 
-    /// Without fields everything passes; else only a JSON object, so no delete.
+    /// An empty filter passes everything. Any other filter passes only JSON objects, so it excludes deletes.
     pub(super) fn passes(&self, value: Option<&[u8]>) -> bool {
         if self.0.is_empty() {
             return true;
@@ -42,7 +42,8 @@ impl Filter {
     }
 }
 
-/// JSON has one type of numbers, so 1.0 is 1. Whole ones are compared as such: a float does not tell large ones apart.
+/// JSON has one number type, so 1.0 equals 1. Two integers are compared exactly, because floats cannot distinguish
+/// large integers.
 fn equals(wanted: &Json, there: &Json) -> bool {
     match wanted.is_f64() || there.is_f64() {
         true => wanted.as_f64() == there.as_f64(),

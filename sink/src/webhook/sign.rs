@@ -10,10 +10,10 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 
 use crate::file::read_text;
 
-/// How long a secret is, in bytes, by the specification.
+/// The length of a secret in bytes, as the specification requires.
 const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
 
-/// How many secrets sign at once: a change of secrets needs two, and each makes the header longer.
+/// The maximum number of secrets. A rotation needs two, and each secret makes the header longer.
 const SECRETS_MAX: usize = 4;
 
 /// The secrets of one webhook.
@@ -21,7 +21,7 @@ pub(crate) struct Secrets(Vec<hmac::Key>);
 
 impl Secrets {
     pub(crate) fn read(file: &Path) -> anyhow::Result<Secrets> {
-        // The path is not repeated: somebody may have written the secret in its place.
+        // The error omits the path, because a user may have entered the secret itself instead of a path.
         let secrets = read_text(file).and_then(|it| Secrets::parse(&it));
         secrets.context("`secret_file`")
     }
@@ -71,9 +71,9 @@ mod tests {
         format!("whsec_{}\n", STANDARD.encode(vec![7; bytes]))
     }
 
-    /// The vector that libraries of Standard Webhooks are tested with.
+    /// The test vector of the Standard Webhooks libraries.
     #[test]
-    fn each_secret_signs_as_the_known_vector_says() {
+    fn each_signature_matches_the_known_test_vector() {
         let known = concat!("whsec", "_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
         let secrets = Secrets::parse(&format!("{}\r\n {known} ", secret(32))).unwrap();
         let body = br#"{"test": 2432232314}"#;

@@ -1,4 +1,4 @@
-//! Alerts, from a secure cluster.
+//! Tests the detection sink against a secure cluster.
 
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,8 +9,8 @@ use serde_json::Value as Json;
 use crate::world::{World, recipe, until};
 
 #[tokio::test]
-async fn a_burst_is_alerted_once_though_the_sink_is_killed_within_it() {
-    // The manual's windows are hours, and the test has to lie within one.
+async fn a_burst_raises_one_alert_even_if_the_sink_is_killed_during_it() {
+    // The manual's example uses windows of one hour, and the test must run within one window.
     let left = 3600
         - SystemTime::now()
             .duration_since(UNIX_EPOCH)

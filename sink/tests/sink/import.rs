@@ -1,9 +1,9 @@
-//! Files that DuckDB wrote, imported.
+//! Imports Parquet files that DuckDB wrote.
 
 use crate::world::{World, has_python, python, recipe, sink};
 
 #[tokio::test]
-async fn a_file_is_imported_whole_or_refused_whole() {
+async fn a_file_is_imported_completely_or_not_at_all() {
     if !has_python("import") {
         return;
     }

@@ -44,7 +44,7 @@ impl Topic {
         }
     }
 
-    /// The manual's sink for these brokers, which know no TLS.
+    /// The manual's sink configuration, adapted to these brokers, which do not support TLS.
     fn sink(&self) -> String {
         let sink = recipe("toml", "kafka://")
             .replace("k1:9092,k2:9092", &self.brokers.bootstrap_servers());
@@ -72,13 +72,13 @@ impl Topic {
 
     fn read(&mut self) -> &[OwnedMessage] {
         while let Some(message) = self.reader.poll(Duration::ZERO) {
-            // An error tells of a broker that a test has taken down.
+            // An error means that the test has stopped a broker.
             self.messages.extend(message.map(|it| it.detach()));
         }
         &self.messages
     }
 
-    /// What compaction leaves.
+    /// Returns the messages that log compaction would keep.
     fn compacted(&mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = BTreeMap::new();
         for message in self.read() {
@@ -98,9 +98,9 @@ fn header(message: &OwnedMessage, name: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn the_topic_ends_as_the_database_though_the_sink_is_killed_twenty_times() {
+async fn the_topic_matches_the_database_after_the_sink_is_killed_twenty_times() {
     let (world, mut topic) = (World::start(false).await, Topic::start());
-    // Slow confirmations, so that kills find messages on their way.
+    // Acknowledgments are slow, so that the kills happen while messages are in flight.
     let slow = Duration::from_millis(30);
     topic.brokers.broker_round_trip_time(1, slow).unwrap();
     world.put("orders/old", "before").await;
@@ -119,7 +119,7 @@ async fn the_topic_ends_as_the_database_though_the_sink_is_killed_twenty_times()
         world.client.delete("profiles", gone).await.unwrap();
         until("a message", async || topic.read().len() > before).await;
     }
-    // The last one runs in another region, whose node has to take over.
+    // The last sink runs in another region, whose node has to take over.
     let _running = world.run(&second);
     let (mut database, mut versions) = (BTreeMap::new(), BTreeSet::new());
     for key in keys {

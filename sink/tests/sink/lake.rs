@@ -1,4 +1,4 @@
-//! The table, read by DuckDB and delta-rs.
+//! Reads the sink's Delta table with DuckDB and delta-rs.
 
 mod history;
 mod s3;
@@ -21,7 +21,7 @@ fn query() -> &'static str {
     blocks.find(|it| it.contains("duckdb")).unwrap()
 }
 
-/// The newest commit, and how many changes the table has with it.
+/// The newest commit, and the number of changes in the table after that commit.
 fn newest(table: &Path) -> Option<(PathBuf, u64)> {
     let files = fs::read_dir(table.join("_delta_log"))
         .ok()?
@@ -35,7 +35,7 @@ fn newest(table: &Path) -> Option<(PathBuf, u64)> {
 }
 
 #[tokio::test]
-async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
+async fn each_change_appears_once_after_kills_and_with_two_sinks() {
     if !has_python("the lake") {
         return;
     }
@@ -92,7 +92,7 @@ async fn each_change_is_there_once_after_kills_and_with_two_sinks() {
         }
         running.clear();
         if round % 3 == 0 {
-            // What a kill between file and commit leaves: the files without their commit.
+            // Simulates a kill between writing the data files and committing them.
             fs::remove_file(newest(&table).unwrap().0).unwrap();
         }
         running.extend([world.run(&sinks), world.run(&sinks)]);

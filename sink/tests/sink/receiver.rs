@@ -1,4 +1,4 @@
-//! A receiver of webhooks on loopback, which answers as a test tells it and keeps what it got.
+//! A webhook receiver on loopback that returns scripted responses and records the requests.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -18,7 +18,8 @@ pub(crate) struct Request {
     pub(crate) at: Instant,
 }
 
-/// A status with any further lines of the head, and a body. `None` keeps silent until the sender gives up.
+/// A status with any further header lines, and a body. With `None`, the receiver does not respond until
+/// the sender times out.
 pub(crate) type Answer = Option<(&'static str, String)>;
 
 pub(crate) fn status(head: &'static str) -> Answer {
@@ -57,7 +58,7 @@ impl Receiver {
         receiver
     }
 
-    /// The requests whose path begins so.
+    /// The requests whose path starts with `path`.
     pub(crate) fn requests(&self, path: &str) -> Vec<Request> {
         let all = self.requests.lock().unwrap();
         let own = all.iter().filter(|it| it.path.starts_with(path));
@@ -70,7 +71,7 @@ impl Receiver {
     }
 }
 
-/// `None` where the sink was killed meanwhile.
+/// Returns `None` if the sink was killed during the request.
 fn read(stream: &TcpStream) -> Option<Request> {
     let mut stream = BufReader::new(stream);
     let mut lines = stream.by_ref().lines().map_while(Result::ok);

@@ -1,4 +1,4 @@
-//! Files that are refused before any node is asked.
+//! Files that are rejected before any node is contacted.
 
 use std::fs;
 use std::net::TcpListener;
@@ -19,7 +19,7 @@ fn refusal(content: &str, words: &str) -> String {
 }
 
 #[test]
-fn a_wrong_configuration_says_what_to_do_and_shows_no_secret() {
+fn an_invalid_configuration_reports_the_fix_and_shows_no_secret() {
     let good =
         recipe("toml", "endpoints") + &recipe("toml", "\"lake\"") + &recipe("toml", "\"bursts\"");
     for (right, wrong, advice) in [
@@ -64,7 +64,7 @@ fn a_wrong_configuration_says_what_to_do_and_shows_no_secret() {
     assert!(refusal("", "run gone").contains("gone: cannot read the file"));
 }
 
-/// Each row changes these sinks by one replacement. All addresses lead to a port of the test, at which nobody answers.
+/// Each row applies one replacement to `sinks`. All addresses point to a port that the test owns and never answers.
 fn are_refused(sinks: &str, rows: &[(&str, &str, &str)]) {
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = deaf.local_addr().unwrap().to_string();
@@ -88,7 +88,7 @@ fn are_refused(sinks: &str, rows: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn a_wrong_webhook_says_what_to_do_and_shows_no_secret() {
+fn an_invalid_webhook_reports_the_fix_and_shows_no_secret() {
     let rows = [
         ("http://", "ftp://me:hush@", "must start with https://"),
         ("http://", "http://me:hush@[", "write https://HOST/PATH"),
@@ -128,7 +128,7 @@ fn a_wrong_webhook_says_what_to_do_and_shows_no_secret() {
 }
 
 #[test]
-fn a_wrong_topic_says_what_to_do_and_shows_no_secret() {
+fn an_invalid_topic_reports_the_fix_and_shows_no_secret() {
     let (form, long) = ("write kafka://HOST:PORT", format!("/{}\"", "a".repeat(250)));
     let rows = [
         ("kafka://", "kafka://me:hush@", form),
@@ -155,7 +155,7 @@ fn a_wrong_topic_says_what_to_do_and_shows_no_secret() {
 }
 
 #[test]
-fn what_is_no_parquet_file_is_not_imported() {
+fn a_file_that_is_not_parquet_is_not_imported() {
     for content in ["", "user,segment\n1,a\n", "PAR1\0\0\0\0PAR1"] {
         let said = refusal(
             content,

@@ -1,4 +1,4 @@
-//! Webhooks, at receivers that behave well and badly.
+//! Tests webhook sinks against well-behaved and misbehaving receivers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 use crate::receiver::{Answer, Receiver, Request, status};
 use crate::world::{Running, SECRET, World, has_python, recipe, until};
 
-/// A sink that calls the path of its name, for the keys below its name.
+/// A sink that posts to the path `/NAME`, and delivers the keys that are prefixed with its name.
 fn hook(name: &str, receiver: &Receiver, more: &str) -> String {
     format!(
         "[[sink]]\nname = '{name}'\nfrom = {{ keyspace = 'profiles', key_prefix = '{name}/' }}\n\
@@ -94,7 +94,7 @@ fn choosy(orders: &Orders, request: &Request, earlier: &[Request]) -> Answer {
 }
 
 #[tokio::test]
-async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter() {
+async fn changes_stay_in_order_despite_rejections_and_a_kill_and_one_becomes_a_dead_letter() {
     let world = World::start(false).await;
     world.shell(&recipe("sh", "whsec_"));
     let sink = |receiver: &Receiver, more: &str| {
@@ -165,7 +165,7 @@ async fn orders_come_in_order_past_refusals_and_a_kill_and_one_is_a_dead_letter(
 }
 
 #[tokio::test]
-async fn answers_that_are_no_success_are_heeded_and_no_secret_is_said() {
+async fn failure_responses_are_honored_and_no_secret_is_printed() {
     let world = start().await;
     let receiver = Receiver::start(|request, earlier| {
         let is_first = earlier.iter().all(|it| it.path != request.path);

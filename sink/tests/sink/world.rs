@@ -1,4 +1,4 @@
-//! A demo cluster on loopback, sinks beside it, and the recipes of the manual.
+//! Test fixtures: a demo cluster on loopback, sink processes, and the examples from the manual.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -10,16 +10,16 @@ use std::{env, fs};
 use hansa_client::{Certs, Client};
 use tempfile::TempDir;
 
-/// How long a test waits for anything: long, since the machine may be busy.
+/// The timeout for every wait in a test. It is long, because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How many ports a demo spreads over.
+/// The size of the port range that a demo uses.
 const PORTS: u16 = 300;
 
-/// A secret for webhooks: 24 bytes of zero.
+/// A webhook secret of 24 zero bytes.
 pub(crate) const SECRET: &str = "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
 
-/// The block of the manual, in this language, that holds a word.
+/// Returns the manual's code block in this language that contains `word`.
 pub(crate) fn recipe(language: &str, word: &str) -> String {
     let blocks = include_str!("../../../docs/build/sinks.md").split("```");
     let mut blocks = blocks.filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
@@ -40,14 +40,14 @@ pub(crate) fn hansa() -> PathBuf {
     env::var_os("HANSA_BIN").unwrap_or(built.into()).into()
 }
 
-/// The binary, with nothing of the environment.
+/// A command that runs `hansa-sink` with an empty environment.
 pub(crate) fn sink(folder: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-sink"));
     command.env_clear().current_dir(folder);
     command
 }
 
-/// Whether a Python with DuckDB, delta-rs and the library of Standard Webhooks is there; says so if not.
+/// Whether a Python with DuckDB, delta-rs and the Standard Webhooks library is available. Prints a notice if it is not.
 pub(crate) fn has_python(test: &str) -> bool {
     let is_there = env::var_os("HANSA_SINK_PYTHON").is_some();
     if !is_there {
@@ -77,7 +77,7 @@ pub(crate) fn python(folder: &Path, program: &str) -> String {
 pub(crate) struct Running(pub(crate) Child);
 
 impl Running {
-    /// The code with which it ends by itself.
+    /// Waits for the process to exit, and returns its exit code.
     pub(crate) async fn code(mut self) -> Option<i32> {
         until("its end", async || self.0.try_wait().unwrap().is_some()).await;
         self.0.wait().unwrap().code()
@@ -91,7 +91,7 @@ impl Drop for Running {
     }
 }
 
-/// A demo, which is asked to end when this is dropped, so that it ends its nodes.
+/// A demo cluster. Dropping it requests a graceful shutdown, so that the demo stops its nodes.
 struct Demo(Child);
 
 impl Drop for Demo {
@@ -118,7 +118,7 @@ impl Drop for World {
     }
 }
 
-/// The first of a range of free ports, below those that the system hands out.
+/// Returns the first port of a free range below the system's ephemeral ports.
 pub(crate) fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(24_000);
     loop {
@@ -184,7 +184,8 @@ impl World {
         clients
     }
 
-    /// Runs these sinks under the manual's head. What they print is added to the file `printed`, and they trust `authorities.crt` if it is there.
+    /// Runs these sinks with the manual's top-level settings. Their output is appended to the file `printed`. They trust `authorities.crt`
+    /// if it exists.
     pub(crate) fn run(&self, sinks: &str) -> Running {
         let (_, port) = self.url.rsplit_once(':').unwrap();
         let second = self
@@ -219,7 +220,7 @@ impl World {
         Running(command.spawn().unwrap())
     }
 
-    /// Runs commands in the folder, with `hansa` for this cluster.
+    /// Runs shell commands in the folder, with `hansa` configured for this cluster.
     pub(crate) fn shell(&self, commands: &str) {
         let mut shell = Command::new("sh");
         shell.args([

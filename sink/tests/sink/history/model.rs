@@ -1,4 +1,4 @@
-//! A model of the data at any time, built from what the clients sent and what they were told.
+//! A model of the data at any time, built from the clients' requests and the replies.
 //!
 //! Each write has a lower and an upper bound for its timestamp. Both are readings of the clock of the node that the write was
 //! sent to, so they hold however slow the machine is. At a given time, a write is *in*, *out* or *uncertain*. A write whose outcome

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The number of rounds after which the writers move to new shared keys, which bounds the number of possible states.
 const ROUNDS_PER_KEY: u64 = 3;
 
-/// What the writers share with each other and with the test.
+/// The state that the writers share with each other and with the test.
 #[derive(Default)]
 pub(super) struct Recorder {
     pub(super) history: Mutex<Vec<Write>>,
