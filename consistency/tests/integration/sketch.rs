@@ -139,7 +139,7 @@ mod sketches {
         }
 
         #[test]
-        fn items_round_trip_and_depend_on_the_secret(seed in any::<u64>(), row in vec(any::<u8>(), 0..40), state in vec(any::<u8>(), 0..40)) {
+        fn items_survive_encoding(seed in any::<u64>(), row in vec(any::<u8>(), 0..40), state in vec(any::<u8>(), 0..40)) {
             let item = secret(seed).row(&row).item(&state);
             prop_assert_eq!(Item::from_record(&item.to_record()), Ok(item));
             prop_assert_eq!(item.row(), secret(seed).row(&row).item(b"another").row());
