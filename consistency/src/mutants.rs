@@ -168,9 +168,9 @@ rules! {
     /// A node executes a retry although another node received the first attempt.
     RetryTakenElsewhere: Simulator;
     /// A node executes a retry before it knows whether it lost the record of the first attempt.
-    RetryTakenInDoubt: Script("a_node_that_may_have_lost_the_first_attempt_takes_no_retry");
+    RetryTakenInDoubt: Script("a_node_that_may_have_lost_the_first_attempt_rejects_the_retry");
     /// A restarted node executes a repeated request that is not marked as a retry.
-    RepetitionTaken: Simulator, Script("a_request_sent_again_as_it_was_takes_effect_once");
+    RepetitionTaken: Simulator, Script("a_duplicate_request_takes_effect_once");
     /// A session read that times out while waiting returns stale local data.
     SessionServedUncovered: Simulator, Processes;
     /// A node commits its entries as soon as they are durable locally, without a majority of its region.
@@ -196,7 +196,7 @@ rules! {
     /// A batch proposed on behalf of another node is acknowledged before it is chosen.
     CombinedBeforeChosen: Model, Simulator;
     /// A node adopts a timestamp that is too far in the future.
-    FarClockAccepted: Simulator, Script("what_was_written_alone_in_the_future_waits_for_its_time");
+    FarClockAccepted: Simulator, Script("a_write_with_a_future_timestamp_replicates_only_when_it_is_due");
     /// A node does not advance its hybrid clock to the timestamps of incoming messages and entries.
     ClockNotMerged: Simulator;
     /// A node follows its own clock although a majority of regions disagrees with it.
@@ -204,9 +204,9 @@ rules! {
     /// The clock that is farthest ahead is treated as the majority's time.
     FastestClockRules: Simulator, Script("a_clock_ten_minutes_ahead_is_overruled");
     /// A node's time moves backward when its wall clock is set back.
-    TimeSetBack: Simulator, Script("clocks_that_were_ahead_together_are_set_right");
+    TimeSetBack: Simulator, Script("clocks_that_were_all_ahead_can_be_corrected");
     /// A node reports a time that it adopted from its peers as its own wall clock.
-    TakenOverTold: Script("a_clock_that_creeps_away_takes_nobody_along");
+    TakenOverTold: Script("a_drifting_clock_does_not_drag_the_others_along");
     /// A register write from another region gets a new timestamp when it arrives.
     StampedAtReceipt: Simulator;
     /// A strong read or a failed condition gives the row a new version.
@@ -218,7 +218,7 @@ rules! {
     /// A retired tombstone that other replicas have already removed overrides new writes.
     RetiredWins: Simulator;
     /// An acceptor reports retired tombstones to the strong register.
-    RetiredTold: Script("a_deletion_that_is_being_forgotten_does_not_begin_anew");
+    RetiredTold: Script("a_strong_read_does_not_absorb_a_retired_tombstone");
     /// The acceptor state of garbage-collected rows is dropped without a watermark to replace it.
     NoFloor: Simulator;
     /// A set element does not record which adds were removed.
@@ -240,17 +240,17 @@ rules! {
     /// A node continues its log although it is not sure where the log ended.
     LogResumedInDoubt: Simulator;
     /// After a crash, a replica forgets which writers it has fenced.
-    FenceNotDurable: Script("a_refusal_outlives_a_restart");
+    FenceNotDurable: Script("a_roster_promise_survives_a_restart");
     /// A node that closes a replica ends the logs at its own copy instead of at the longest copy in a majority.
-    EndOfOneself: Script("a_dead_nodes_log_ends_where_the_longest_prefix_does");
+    EndOfOneself: Script("the_log_of_a_dead_node_ends_at_its_longest_copy");
     /// A single replica's fence is enough to close another replica.
-    ClosesAlone: Script("one_refusal_ends_no_log");
+    ClosesAlone: Script("one_promise_is_not_enough_to_end_a_log");
     /// A closed replica starts new logs without a roster that reopens it.
-    OpensUnannounced: Script("a_closed_node_writes_when_it_was_let_in");
+    OpensUnannounced: Script("a_closed_node_writes_only_after_a_roster_readmits_it");
     /// A node trusts a closed timestamp without knowing the roster that it depends on.
-    StatementWithoutRoster: Script("who_let_a_node_in_is_believed_by_who_knows_of_it");
+    StatementWithoutRoster: Script("statements_after_an_accepted_roster_need_that_roster");
     /// The unfinished writes of a closed replica are dropped instead of being logged again.
-    RestDropped: Model, Script("a_closed_node_publishes_what_it_had_not_finished");
+    RestDropped: Model, Script("a_sealed_writer_appends_its_uncommitted_entries_again");
     /// Replicas are closed until only a minority of the region can write.
     MajorityClosed: Script("a_majority_of_a_region_stays_open");
     /// A batch under a reserved ballot is applied to the local value instead of the value that came with the promise.
@@ -270,9 +270,9 @@ rules! {
     /// A node that lost its votes resumes voting after recovering them from only one replica.
     ReadmittedByOne: Model, Script("recovered_votes_answer_retries_without_the_other_voter");
     /// A node that lost its votes resumes voting in the same shard epoch.
-    ReadmittedInOldEpoch: Model, Script("a_lost_promise_admits_no_earlier_proposal");
+    ReadmittedInOldEpoch: Model, Script("a_proposal_from_before_a_recovery_is_rejected");
     /// Sessions are not notified that writes they saw may have been lost with a disk.
-    LossUntold: Simulator, Script("a_session_is_told_once_of_what_its_region_lost");
+    LossUntold: Simulator, Script("a_session_is_notified_once_of_a_lost_write");
     /// Strong operations from another cluster's backup are merged as if this cluster had executed them.
     ForeignChainMerged: Script("a_backup_of_another_cluster_adds_up_with_strong_operations");
     /// A strong read checks expiry against the time of the request instead of the time that its quorum reports.
@@ -280,143 +280,143 @@ rules! {
     /// The session token does not record that the session saw a value expire.
     ExpiryNotInToken: Script("a_session_never_sees_an_expired_value_alive_again");
     /// A reserved ballot is used although other nodes may already have seen the value expire.
-    KeptThoughEnding: Script("a_kept_ballot_is_not_used_for_a_value_that_ends_soon");
+    KeptThoughEnding: Script("a_reserved_ballot_is_not_used_for_a_value_that_expires_soon");
     /// An eventual register write does not record which write it replaced.
-    LineageOmitted: Script("a_write_that_followed_is_no_conflict_in_any_order");
+    LineageOmitted: Script("a_causal_overwrite_is_not_a_conflict_in_any_delivery_order");
     /// A damaged row is replaced by a peer's copy without reapplying the entries that the peer lacks.
-    HealedWithoutRest: Script("a_damaged_row_is_what_it_had_been");
+    HealedWithoutRest: Script("a_damaged_row_is_rebuilt_with_all_its_writes");
     /// Only the first row of an atomic write from another region is applied.
     AtomicHalved: Simulator, Script("an_atomic_write_is_shown_whole_or_not_at_all"), Stories("atomic");
     /// A page of a shard transfer ends between two rows of the same partition key.
-    SnapshotCutsKeys: Script("who_gets_the_rows_is_shown_no_part_of_an_atomic_write"), Stories("atomic");
+    SnapshotCutsKeys: Script("a_row_copy_never_exposes_part_of_an_atomic_write"), Stories("atomic");
     /// A put without a context replaces siblings that its client has not read.
-    PutReplacesUnread: Simulator, Script("who_has_read_nothing_replaces_nothing"), Stories("unread");
+    PutReplacesUnread: Simulator, Script("a_blind_put_replaces_no_sibling"), Stories("unread");
     /// A node spends the whole remaining quota, including the shares of other nodes.
     TakesForeignShares: Stories("shares");
     /// Messages from an evicted region are accepted although its stores are outdated.
-    OutdatedHeard: Script("an_evicted_region_has_no_say_until_it_begins_anew"), Stories("canaries");
+    OutdatedHeard: Script("an_evicted_region_is_ignored_until_it_replaces_its_store"), Stories("canaries");
     /// Heartbeats to an evicted node build on an earlier heartbeat that the node no longer remembers.
-    OutdatedEchoKept: Script("an_evicted_node_begins_anew_after_a_move_that_it_missed");
+    OutdatedEchoKept: Script("an_evicted_node_replaces_its_store_after_a_move_that_it_missed");
     /// Replicas collect tombstones together although they disagree about which regions are evicted.
-    EvictedAlone: Script("nobody_forgets_with_who_waits_for_an_evicted_region");
+    EvictedAlone: Script("a_collection_waits_until_all_replicas_know_of_an_eviction");
     /// The writes of an evicted region still count as late after they were merged.
     MergedStaysLate: Script("an_old_copy_of_an_outdated_store_brings_nothing_back");
     /// A late write from an evicted region keeps the strong version of a row that was since garbage-collected.
-    LateKeepsStrongVersion: Script("a_late_write_loses_to_a_newer_one_of_a_forgotten_row");
+    LateKeepsStrongVersion: Script("a_late_write_loses_to_a_newer_write_of_a_collected_row");
     /// An eviction is trusted although it is reported by a node that runs on an old copy of its store.
-    EvictionOfOldCopy: Script("an_eviction_that_was_given_up_does_not_return_with_an_old_copy");
+    EvictionOfOldCopy: Script("a_withdrawn_eviction_does_not_return_with_an_old_disk");
     /// An eviction learned from heartbeats stays in effect with a decided eviction, although together they leave no quorum.
-    HearsayOverDecision: Script("a_decided_eviction_wins_over_one_that_was_told");
+    HearsayOverDecision: Script("a_decided_eviction_overrides_an_undecided_one");
     /// A store created after an eviction votes before the configuration records it.
     RenewalUndecided: Script("an_evicted_node_votes_when_its_new_store_is_decided");
     /// An evicted node treats its late writes as merged because other nodes in its region have merged theirs.
-    NeighbourEndsLateness: Script("a_node_that_begins_anew_after_its_neighbour_loses_no_late_write");
+    NeighbourEndsLateness: Script("a_node_that_replaces_its_store_after_its_neighbour_keeps_its_late_writes");
     /// A node that learns of an old eviction treats the region as lost, although the region has since rejoined.
     RenewedTakenForLost: Script("a_region_that_was_evicted_once_is_asked_for_its_votes");
     /// The session token does not cover the rows that a scan page returned.
-    PageNotInToken: Script("what_a_page_has_shown_is_seen_everywhere");
+    PageNotInToken: Script("a_session_depends_on_the_rows_of_a_page");
     /// The token returned for a retry does not cover the write of the first attempt.
-    RepeatNotInToken: Script("who_repeats_a_write_sees_it_everywhere");
+    RepeatNotInToken: Script("a_retry_adds_the_first_attempt_to_its_session");
     /// An increment ignores the node's own uncommitted increments.
-    UncommittedNotCounted: Script("increments_that_follow_at_once_all_count");
+    UncommittedNotCounted: Script("back_to_back_increments_all_count");
     /// A restarted node spends its earlier quota shares before it knows whether it lost data.
-    SharesTakenInDoubt: Script("a_share_in_doubt_is_not_taken");
+    SharesTakenInDoubt: Script("the_share_of_an_unconfirmed_store_is_not_spent");
     /// A node transfers a larger quota share than it holds.
-    GivesWhatItLacks: Script("who_is_asked_for_a_share_gives_no_more_than_it_has");
+    GivesWhatItLacks: Script("a_node_transfers_no_more_than_its_remaining_share");
     /// A write with a context also replaces siblings that were written after that context was read.
-    ReplacesUnread: Simulator, Script("who_has_read_nothing_replaces_nothing");
+    ReplacesUnread: Simulator, Script("a_blind_put_replaces_no_sibling");
     /// A strong put replaces siblings that its client has not read.
-    StrongPutReplacesUnread: Simulator, Script("who_has_read_nothing_replaces_nothing");
+    StrongPutReplacesUnread: Simulator, Script("a_blind_put_replaces_no_sibling");
     /// Each change in an atomic write gets a different timestamp.
-    AtomicTicks: Simulator, Script("what_is_written_at_once_has_one_version");
+    AtomicTicks: Simulator, Script("the_registers_of_an_atomic_write_share_one_version");
     /// Repair accepts a row that a peer sent before the row was garbage-collected.
-    MendsForgotten: Script("a_row_that_was_read_before_it_was_forgotten_stays_away");
+    MendsForgotten: Script("a_delayed_repair_does_not_revive_a_collected_row");
     /// Repair rejects a row that was read before a tombstone collection, and never requests it again.
     RefusedForGood: Script("a_row_that_came_too_late_is_compared_again");
     /// A node that lost its data does not compare its rows with its peers when it resumes voting.
     ReadmittedUncompared: Script("a_node_that_votes_again_compares_its_rows");
     /// The log digest covers which logs exist, but not how long they are.
-    DigestWithoutEnds: Script("who_does_not_hear_a_writer_learns_from_others");
+    DigestWithoutEnds: Script("a_replica_that_cannot_hear_a_writer_fetches_from_others");
     /// A node starts a new log at every startup.
     LogEachStart: Simulator;
     /// At startup, a node does not look for accepted values whose proposals were never completed.
-    AcceptedForgotten: Script("an_accepted_value_is_settled_by_who_was_restarted");
+    AcceptedForgotten: Script("an_accepted_value_is_settled_after_its_acceptors_restart");
     /// A node that lost its data cancels the shard transfer that is its only source for the retired tombstones.
-    RetiredNotAwaited: Script("a_lost_node_learns_what_only_one_peer_has_retired");
+    RetiredNotAwaited: Script("a_lost_node_learns_a_watermark_that_only_one_peer_has");
     /// A starting node waits for a peer that lost its data, while that peer waits for the starting node.
-    LostPeerAwaited: Script("of_two_homes_one_restarts_and_the_other_loses_its_disk"), Script("a_new_node_votes_though_one_of_two_homes_has_lost_data");
+    LostPeerAwaited: Script("one_of_two_replicas_restarts_and_the_other_loses_its_disk"), Script("a_new_node_votes_although_one_of_two_replicas_has_lost_data");
     /// A peer that lost its own data can confirm that a starting node lost nothing.
-    LostPeerVouches: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region");
+    LostPeerVouches: Script("a_third_region_detects_the_old_disk_of_one_of_two_replicas");
     /// After a restart, a node forgets the store sequences of its peers that it learned only from heartbeats.
-    WitnessForgets: Script("a_home_on_an_old_disk_is_found_out_by_a_third_region"), Script("who_heard_a_node_vote_knows_an_older_copy_of_it");
+    WitnessForgets: Script("a_third_region_detects_the_old_disk_of_one_of_two_replicas"), Script("a_peer_that_saw_a_node_vote_detects_its_older_disk_after_a_crash");
     /// A voting node never checks its store sequence with a peer that was unreachable at startup.
-    LateWitnessUnasked: Script("replicas_agree_though_an_old_copy_was_found_out_late");
+    LateWitnessUnasked: Script("replicas_converge_although_an_old_disk_is_detected_late");
     /// A node follows a clock that jumps ahead before a majority has shown that time.
-    LeapBelieved: Script("of_two_clocks_one_leaps_ahead");
+    LeapBelieved: Script("a_clock_jump_in_one_of_two_regions_is_ignored");
     /// A node does not adopt the agreed time that its peers report.
-    AgreedTimeKept: Script("what_one_node_saw_a_majority_show_counts_for_all");
+    AgreedTimeKept: Script("an_agreed_time_seen_by_one_node_counts_for_all");
     /// A node forgets the agreed time when it restarts.
-    AgreedTimeForgotten: Script("what_one_node_saw_a_majority_show_counts_for_all");
+    AgreedTimeForgotten: Script("an_agreed_time_seen_by_one_node_counts_for_all");
     /// The last reading from a long-unresponsive node's clock still counts toward a majority.
-    SilentClockCounts: Script("a_silent_clock_bears_out_no_leap");
+    SilentClockCounts: Script("the_clock_of_a_dead_node_does_not_confirm_a_jump");
     /// Two leaders of a tombstone collection keep outbidding each other's proposals.
     LeadersDuel: Script("two_leaders_of_a_collection_do_not_outbid_each_other");
     /// A node requests a new term before its peers have confirmed its store.
-    LetInInDoubt: Script("a_closed_node_waits_for_its_peers_before_it_is_let_in");
+    LetInInDoubt: Script("a_sealed_writer_starts_a_term_only_after_its_store_is_confirmed");
     /// A roster still lists entries that were lost with the stores of an evicted region.
     EvictedEndsAwaited: Script("an_evicted_node_that_was_closed_comes_back");
     /// A replica applies void entries when it learns that their log positions are committed.
-    VoidApplied: Model, Script("who_missed_a_term_applies_no_void_entry");
+    VoidApplied: Model, Script("a_replica_that_missed_a_term_does_not_apply_a_void_entry");
     /// A replica that holds void entries counts as holding the entries that replaced them.
-    VoidAcknowledged: Model, Script("who_missed_a_term_confirms_no_entry");
+    VoidAcknowledged: Model, Script("an_acknowledgement_from_an_earlier_term_does_not_count");
     /// A replica that has promised a seal ballot still accepts entries under a lower ballot.
-    OldSeals: Model, Script("who_promises_a_seal_takes_no_more_entries");
+    OldSeals: Model, Script("a_replica_that_promised_a_seal_rejects_further_entries");
     /// A seal uses the longest log tail instead of the tail with the highest ballot.
-    Longest: Model, Script("of_two_tails_the_one_under_the_higher_seal_counts");
+    Longest: Model, Script("the_tail_with_the_higher_ballot_wins_over_a_longer_one");
     /// A seal takes effect before a majority holds its entries.
     SaysEarly: Model, Script("a_seal_counts_when_a_majority_holds_its_entries");
     /// A log is sealed at the position reported by the first replica that responds.
-    SealsAlone: Model, Script("a_seal_asks_one_of_every_majority");
+    SealsAlone: Model, Script("a_seal_needs_a_promise_from_every_majority");
     /// Entries beyond a seal are logged again with their old timestamps.
-    KeepsClocks: Model, Script("what_lay_behind_a_seal_is_written_again");
+    KeepsClocks: Model, Script("an_entry_beyond_a_seal_is_appended_again_with_a_new_timestamp");
     /// A writer continues to commit entries while it requests a new term.
     CommitsBetweenTerms: Model, Script("a_writer_commits_nothing_between_two_terms");
     /// A replica forgets its promise for a seal when it restarts.
-    SealNotDurable: Model, Script("who_promises_a_seal_takes_no_more_entries");
+    SealNotDurable: Model, Script("a_replica_that_promised_a_seal_rejects_further_entries");
     /// A replica continues to vouch for a writer after promising that writer a new term.
-    VouchesAfterPromise: Model, Script("who_has_promised_a_term_vouches_no_more");
+    VouchesAfterPromise: Model, Script("a_replica_stops_vouching_when_it_promises_a_new_term");
     /// One replica that vouches for an unresponsive writer is trusted without a majority.
     VouchedByOne: Model, Script("it_takes_a_majority_to_vouch_for_a_writer");
     /// A node trusts the replicas that vouch for an unresponsive writer before it has the writer's sealed entries.
-    VouchedWithoutEnds: Model, Script("a_word_for_a_writer_counts_with_its_entries");
+    VouchedWithoutEnds: Model, Script("a_vouch_counts_only_with_the_sealed_entries");
     /// A replica that lost its disk resumes voting before the logs of its region are sealed again.
-    ForgetsPromises: Model, Script("a_replica_that_lost_its_disk_has_logs_sealed_anew");
+    ForgetsPromises: Model, Script("logs_are_sealed_again_after_a_replica_loses_its_disk");
     /// The log positions reported by a replica that lost its disk count toward a seal.
-    BlankCounts: Model, Script("a_blank_replica_tells_nothing_of_a_log");
+    BlankCounts: Model, Script("a_blank_replica_does_not_count_for_a_seal");
     /// In the `joint` stage, the new replicas of a region commit entries without the old replicas.
-    CommittedByNew: Model, Script("in_stage_joint_both_sets_commit");
+    CommittedByNew: Model, Script("a_commit_needs_both_replica_sets_in_stage_joint");
     /// A replica that learns of a new term keeps its unapplied entries from the previous term.
-    VoidKept: Model, Script("who_hears_of_a_term_drops_what_it_had_not_applied");
+    VoidKept: Model, Script("a_replica_that_learns_of_a_new_term_drops_its_void_entries");
     /// A node on an old copy of its store commits void entries because other replicas have applied those log positions.
     OwnVoidCommitted: Script("an_old_disk_commits_no_void_entry");
     /// The proposer of a configuration ignores a version that was already accepted.
     AcceptedVersionIgnored: Script("a_version_that_was_accepted_is_decided_first");
     /// A configuration voter votes on a store that the configuration does not list, without recovering its earlier votes.
-    AnyDisk: Script("a_decider_on_a_new_disk_first_takes_over_its_votes");
+    AnyDisk: Script("a_decider_on_a_new_disk_first_recovers_its_votes");
     /// A configuration voter on a new disk recovers its votes only from the first node that responds.
-    DeciderTakesFromOne: Script("a_decider_on_a_new_disk_first_takes_over_its_votes");
+    DeciderTakesFromOne: Script("a_decider_on_a_new_disk_first_recovers_its_votes");
     /// A configuration voter on a new disk does not adopt the version that the other voters accepted.
     DeciderTakesNothing: Script("deciders_lose_their_disks_one_after_the_other");
     /// A configuration version is decided by its own voters instead of the voters of the previous version.
-    ChainOfNext: Script("a_version_is_decided_by_the_deciders_before_it");
+    ChainOfNext: Script("a_version_is_decided_by_the_deciders_of_the_previous_version");
     /// The first configuration version, which has no list of stores to rely on, is decided by a majority instead of all voters.
-    FirstByMajority: Script("the_first_version_takes_every_decider");
+    FirstByMajority: Script("the_first_version_needs_every_decider");
     /// A node processes a message that was sent under a configuration version it does not know.
-    LinksLate: Script("a_heartbeat_counts_under_its_configuration");
+    LinksLate: Script("a_heartbeat_from_an_unknown_version_is_ignored");
     /// A node that lost its data serves a newly discovered keyspace without fetching its rows.
     NewShardsNotRefilled: Script("a_lost_node_fetches_a_keyspace_that_its_file_lacks");
     /// A voting node accepts new shards from a peer without checking its store sequence with that peer.
-    ShardsTakenUnasked: Script("a_node_without_shards_asks_whether_it_lost_some");
+    ShardsTakenUnasked: Script("a_node_without_shards_checks_for_a_loss_before_it_gains_some");
     /// A node that lost its data resumes voting before the configuration voters have sent it the newest version.
     ReadmittedUninformed: Script("a_lost_node_waits_for_the_deciders");
     /// A rebalancing stage ends before all required nodes have completed it.
@@ -426,95 +426,95 @@ rules! {
     /// In the `joint` stage, a quorum of the new replicas is sufficient.
     OnlyNew: Script("a_joint_shard_needs_a_quorum_of_both");
     /// A replica votes on a request from an earlier rebalancing stage.
-    OldStageVotes: Script("nobody_votes_under_an_earlier_stage");
+    OldStageVotes: Script("a_proposal_from_an_earlier_stage_is_rejected");
     /// New replicas do not copy any votes.
-    VotesEmpty: Script("new_replicas_take_over_the_votes");
+    VotesEmpty: Script("new_replicas_copy_the_votes");
     /// A new replica copies the votes of only one other replica.
-    CopiesFromOne: Script("a_new_replica_takes_over_the_votes_of_all");
+    CopiesFromOne: Script("a_new_replica_copies_the_votes_of_all_old_replicas");
     /// A replica adopts a copied vote although it has promised a higher ballot.
-    TakesBelowPromises: Script("no_vote_is_taken_over_below_a_promise");
+    TakesBelowPromises: Script("a_vote_below_a_promise_is_not_adopted");
     /// A write is delegated to a new replica, which executes it without the shard's watermark.
     LearnerExecutes: Script("a_new_replica_executes_no_delegated_write");
     /// Tombstones are garbage-collected in a shard that is being rebalanced.
-    CollectedInMove: Script("no_deletion_is_forgotten_while_its_shard_moves");
+    CollectedInMove: Script("tombstones_are_kept_while_their_shard_moves");
     /// A new replica that cannot adopt a vote because of a higher promise skips the row instead of proposing it again.
-    PromisedRowsLeftOut: Script("a_row_whose_vote_can_not_be_taken_is_proposed");
+    PromisedRowsLeftOut: Script("a_row_whose_vote_cannot_be_adopted_is_proposed");
     /// A copied vote takes its state from the local row without checking that the digests match.
-    VoteOfOtherRow: Script("a_vote_is_not_made_of_a_row_that_differs");
+    VoteOfOtherRow: Script("a_copied_vote_is_not_completed_from_a_different_row");
     /// Rebalancing ends before the new replicas have the last writes of the old replicas.
     ForgetsLeavers: Script("a_move_ends_with_the_last_entries_of_the_old_replica");
     /// An old replica reports the end of its log while it can still append to the log.
-    LeaverAnswersEarly: Script("an_old_replica_finishes_what_it_began");
+    LeaverAnswersEarly: Script("an_old_replica_finishes_its_writes_in_progress");
     /// A replica in a read-only region accepts writes, although sessions never wait for its log.
     ReadOnlyWrites: Script("a_read_only_region_serves_reads_and_forwards_writes");
     /// A replica that is becoming a voter logs the values it proposed, although the rebalancing can still be rolled back.
     LogsBeforeServing: Script("a_read_only_replica_logs_nothing_before_it_serves");
     /// The only voter continues its log without checking its store sequence with the read-only replicas.
-    SoleVoterUnasked: Script("the_only_voter_asks_the_read_only_regions_what_it_has_lost");
+    SoleVoterUnasked: Script("the_only_voter_checks_its_store_with_the_read_only_regions");
     /// A read-only region counts toward the majority of regions.
-    ReadOnlyVotes: Script("a_read_only_region_costs_no_quorum");
+    ReadOnlyVotes: Script("a_read_only_region_does_not_count_toward_quorums");
     /// Tombstone collection waits for a read-only replica to accept the delete, which never happens.
-    ReadOnlyAwaitsVote: Script("deletions_are_forgotten_in_a_read_only_region");
+    ReadOnlyAwaitsVote: Script("tombstones_are_collected_in_a_read_only_region");
     /// A node serves a session whose token has a newer rebalancing stage than the node knows.
-    BareTokens: Script("a_node_that_was_given_up_shows_no_session_the_past");
+    BareTokens: Script("a_force_removed_node_serves_no_stale_session_read");
     /// A session is not notified that writes it saw may have been lost with a force-removed node.
-    GivenUpUntold: Script("a_node_that_was_given_up_shows_no_session_the_past");
+    GivenUpUntold: Script("a_force_removed_node_serves_no_stale_session_read");
     /// A node continues to vote although its store has no record of a stage that all nodes completed.
     StageSkipped: Script("a_store_that_missed_a_stage_has_lost_data");
     /// Rebalancing without an absent node copies a vote that is not known to be chosen, and does not propose it again.
     AbsentVotesIgnored: Script("a_vote_that_an_absent_node_may_have_outbid_is_proposed");
     /// A node applies the closed timestamp of an absent node to shards that it acquired later.
-    AbsentBelievedEverywhere: Script("an_absent_node_has_said_nothing_of_new_shards");
+    AbsentBelievedEverywhere: Script("the_heartbeats_of_an_absent_node_do_not_cover_new_shards");
     /// A node trusts a heartbeat whose sender does not know which shards the node has acquired.
-    OldHeartbeatBelieved: Script("an_absent_node_has_said_nothing_of_new_shards");
+    OldHeartbeatBelieved: Script("the_heartbeats_of_an_absent_node_do_not_cover_new_shards");
     /// New replicas do not receive the closed timestamp of an absent node.
-    AbsentNeverClosed: Script("a_move_does_without_a_region_that_is_cut_off");
+    AbsentNeverClosed: Script("a_move_continues_without_an_isolated_region");
     /// New replicas do not receive the store sequence of an absent node.
-    AbsentUnwitnessed: Script("new_replicas_stand_witness_for_an_absent_node");
+    AbsentUnwitnessed: Script("new_replicas_detect_the_old_disk_of_an_absent_node");
     /// A node that missed rebalancing stages serves sessions before it has the writes of the former replicas.
-    MissedNothing: Script("who_has_missed_a_move_catches_up_before_it_serves_sessions");
+    MissedNothing: Script("a_node_that_missed_a_move_catches_up_before_it_serves_sessions");
     /// A node takes a shard back while it is still deleting the shard's earlier records.
-    ReturnsUndeleted: Script("a_shard_returns_when_it_is_deleted");
+    ReturnsUndeleted: Script("a_shard_returns_only_after_its_old_copy_is_deleted");
     /// A node that lost its data serves a shard after copying it only from a replica that missed rebalancing stages.
-    RefilledByWhoMissed: Script("who_has_missed_a_move_refills_nobody_alone");
+    RefilledByWhoMissed: Script("a_node_that_missed_a_move_is_not_enough_for_a_recovery");
     /// Every replica in a new region copies its shards from another region.
-    EachLearnerCopies: Script("a_new_region_copies_a_shard_over_the_border_once");
+    EachLearnerCopies: Script("a_new_region_copies_a_shard_from_other_regions_only_once");
     /// Rebalancing continues before the logs are sealed with the new replicas.
     MoveEndsUnsealed: Model, Script("a_move_ends_when_its_logs_are_sealed");
     /// A replica that has promised the final roster continues to accept entries.
-    LastWithoutFence: Script("who_promises_the_last_roster_takes_no_more_entries");
+    LastWithoutFence: Script("a_replica_that_promised_the_last_roster_rejects_further_entries");
     /// A node appends to a log that the final roster has ended.
-    EndedLogGoesOn: Script("who_promises_the_last_roster_takes_no_more_entries");
+    EndedLogGoesOn: Script("a_replica_that_promised_the_last_roster_rejects_further_entries");
     /// A replica that uses the new replica set treats an uncommitted entry from the old set as committed.
     PushTakenForCommitted: Script("a_replica_that_has_left_shows_no_uncommitted_entry");
     /// A node that spends the quota share of a former replica does not record that it now owns the share.
-    InheritedUnbooked: Script("shares_of_former_replicas_are_taken_once");
+    InheritedUnbooked: Script("shares_of_former_replicas_are_spent_once");
     /// Replication messages show no gap for an entry that the writer recovered from a peer and never sent.
-    PushesHideUnshipped: Script("a_push_leaves_out_no_entry_that_came_back_by_a_pull");
+    PushesHideUnshipped: Script("a_push_does_not_hide_an_entry_that_its_writer_pulled_back");
     /// The log positions in a delayed heartbeat are combined with the timestamp of a newer heartbeat.
-    OvertakenBelieved: Model, Script("a_late_heartbeat_shortens_no_log"), Script("a_late_heartbeat_vouches_for_nobody");
+    OvertakenBelieved: Model, Script("a_delayed_heartbeat_does_not_shorten_a_log"), Script("a_delayed_heartbeat_does_not_renew_a_vouch");
     /// A node that rebalancing left as its region's only replica does not commit pending entries when it resumes voting.
-    AloneUncommitted: Script("a_replica_that_is_left_alone_commits_after_a_restart"), Script("a_replica_that_is_left_alone_commits_after_a_loss");
+    AloneUncommitted: Script("a_sole_remaining_replica_commits_after_a_restart"), Script("a_sole_remaining_replica_commits_after_a_data_loss");
     /// An absent node counts as vouching for an unresponsive writer up to a closed timestamp that other nodes relayed.
     AbsentVouchesOn: Script("an_absent_node_vouches_only_as_far_as_it_was_heard");
     /// A vouch made during a rolled-back rebalancing still counts in the next rebalancing.
-    FormerVouches: Script("a_vouch_of_a_move_that_was_taken_back_counts_no_more");
+    FormerVouches: Script("a_vouch_from_a_rolled_back_move_is_ignored");
     /// A node waits for entries announced during a rebalancing after that rebalancing was rolled back.
-    StatedOutlivesMove: Script("no_void_entry_is_awaited_after_a_move_was_taken_back");
+    StatedOutlivesMove: Script("a_void_entry_is_not_awaited_after_a_rollback");
     /// A replica that missed the end of a rebalancing keeps its stale rows and votes when the next rebalancing returns the shard.
-    LeaverKeepsShard: Script("who_missed_the_end_of_a_move_brings_no_deleted_row_back");
+    LeaverKeepsShard: Script("a_node_that_missed_the_end_of_a_move_does_not_revive_a_row");
     /// The node that evicts a region applies the region's closed timestamp to shards that the node does not hold.
     EvictorKnowsAll: Script("an_eviction_loses_no_write_to_a_shard_that_the_evictor_lacks");
     /// Rebalancing continues before an evicted node has merged its late writes.
     MovedBeforeMerged: Script("a_move_waits_for_the_late_writes_of_an_evicted_node");
     /// A node is force-removed or a keyspace is added although a quorum would then need an evicted region.
-    EvictedCountedOn: Script("no_node_is_given_up_whose_place_only_an_evicted_one_could_take"), Script("no_keyspace_is_added_that_needs_an_evicted_region");
+    EvictedCountedOn: Script("a_forced_removal_is_rejected_if_the_quorum_would_need_an_evicted_node"), Script("a_keyspace_is_not_added_if_it_needs_an_evicted_region");
     /// A rebalancing that force-removed a node can be rolled back.
-    GivenUpTakenBack: Script("a_node_that_was_given_up_is_not_taken_back");
+    GivenUpTakenBack: Script("a_forced_removal_cannot_be_rolled_back");
     /// The only region of a keyspace can be evicted.
-    OnlyHomeEvicted: Script("the_only_home_of_a_keyspace_is_not_evicted");
+    OnlyHomeEvicted: Script("the_only_region_of_a_keyspace_is_not_evicted");
     /// A recovering node keeps votes that it copied from a peer that has since lost its own data.
-    LostVotesHandedOn: Script("a_lost_node_keeps_no_vote_of_a_disk_that_was_lost_since");
+    LostVotesHandedOn: Script("a_lost_node_discards_votes_from_a_disk_that_was_lost_since");
     /// A recovering node skips another recovering node that has not yet learned of the first node's data loss.
     LostPeerUntold: Script("a_lost_node_waits_until_another_one_has_heard_of_its_loss");
     /// A second eviction trusts the first eviction's closed timestamp for shards that the evicting node does not hold.
@@ -522,53 +522,53 @@ rules! {
     /// A peer counts as informed of a data loss because it acknowledged a heartbeat sent before the loss was detected.
     EchoFromBeforeLoss: Script("an_old_copy_waits_until_another_lost_node_has_heard_of_its_loss");
     /// A node is force-removed although a recovering node still needs its votes.
-    WitnessGivenUp: Script("no_node_is_given_up_whose_votes_a_lost_one_needs");
+    WitnessGivenUp: Script("a_forced_removal_is_rejected_if_a_recovering_node_needs_its_votes");
     /// A heartbeat from a rolled-back rebalancing is processed after the next rebalancing has begun.
-    StatedInEarlierMove: Script("no_void_entry_is_awaited_in_the_move_after_one_that_was_taken_back");
+    StatedInEarlierMove: Script("a_void_entry_is_not_awaited_in_the_move_after_a_rollback");
     /// A configuration voter on a new disk skips a recovering voter that has not yet learned of its restart.
-    LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_a_lost_one_has_heard_it");
+    LostDeciderUntold: Script("a_decider_on_a_new_disk_waits_until_lost_deciders_know_of_its_restart");
     /// The proposer of a configuration version still counts the acceptance of a voter that has since restarted.
-    AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_counts_no_more");
+    AcceptanceOutlivesStart: Script("the_acceptance_of_a_decider_that_lost_its_disk_stops_counting");
     /// A read-only replica agrees to collect a tombstone but keeps an older vote for the row until the retire step.
     ReadOnlyKeepsVote: Script("an_old_vote_of_a_read_only_replica_brings_no_deleted_row_back");
     /// An entry older than a garbage-collected tombstone is applied to a row that a shard transfer has already passed.
     AppliedBehindCopy: Script("a_late_entry_brings_no_deleted_row_back_during_a_copy");
     /// A replica filled by a shard transfer accepts a row that was read before the row's tombstone was garbage-collected.
-    CopyTakesForgotten: Script("a_late_row_of_a_comparison_stays_away_from_a_new_disk"), Script("a_late_page_of_rows_stays_away_from_a_new_disk");
+    CopyTakesForgotten: Script("a_delayed_repair_does_not_revive_a_row_on_a_new_disk"), Script("a_delayed_page_does_not_revive_a_row_on_a_new_disk");
     /// A collection that began before a data loss drops votes that the replica has already sent to the recovering node.
-    RetiredAfterHandover: Script("a_lost_node_keeps_no_vote_for_a_forgotten_deletion"), Script("a_lost_read_only_replica_keeps_no_old_vote_of_another_one");
+    RetiredAfterHandover: Script("a_lost_node_keeps_no_vote_for_a_collected_tombstone"), Script("a_lost_read_only_replica_keeps_no_old_vote_of_another_one");
     /// A replica retires tombstones for an older collection after it has retired tombstones for a newer collection.
     RetiredOutOfOrder: Script("a_collection_that_was_overtaken_retires_nothing");
     /// A damaged retired tombstone is repaired as a tombstone that is not retired.
-    HealedUnretired: Script("a_damaged_deletion_stays_retired"), Script("a_late_answer_for_a_damaged_row_brings_no_deletion_to_a_new_disk");
+    HealedUnretired: Script("a_damaged_tombstone_stays_retired"), Script("a_delayed_copy_of_a_damaged_row_brings_no_tombstone_to_a_new_disk");
     /// A row damaged during a shard transfer is repaired from a peer that is behind the transfer.
-    HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_loses_nothing_of_it");
+    HealedBehindCopy: Script("a_row_that_is_damaged_during_a_copy_keeps_its_copied_writes");
     /// Closed timestamps received while a shard was being deleted are trusted when the shard returns.
-    ReturnsUnstated: Script("a_shard_that_returns_to_an_old_copy_shows_no_session_the_past");
+    ReturnsUnstated: Script("a_shard_that_returns_to_an_old_disk_serves_no_stale_session_read");
     /// A region is evicted although it is the only region of a keyspace in an accepted version that may be chosen.
-    AcceptedHomeEvicted: Script("the_only_home_in_an_unknown_first_version_is_not_evicted"), Script("an_eviction_by_who_missed_the_first_version_yields_to_it");
+    AcceptedHomeEvicted: Script("the_only_region_of_a_keyspace_in_an_accepted_version_is_not_evicted"), Script("an_eviction_by_a_node_that_missed_the_first_version_is_withdrawn");
     /// A configuration voter votes on the first version although it knows that another voter is evicted.
-    FirstBesideEviction: Script("no_first_version_is_chosen_beside_an_eviction");
+    FirstBesideEviction: Script("the_first_version_is_not_chosen_while_a_region_is_evicted");
     /// A node keeps requesting a damaged row after the row's shard has moved away.
-    DamageOutlivesShard: Script("a_damaged_row_is_not_missed_when_its_shard_has_left");
+    DamageOutlivesShard: Script("a_damaged_row_is_dropped_with_its_shard");
     /// A shard transfer stops deleting garbage-collected rows when it reaches a damaged row.
-    DamageHidesForgotten: Script("a_damaged_row_hides_no_forgotten_one_from_a_copy");
+    DamageHidesForgotten: Script("a_damaged_row_does_not_hide_a_collected_row_from_a_copy");
     /// When a forwarded request is rejected, the node also forgets the earlier request IDs of that session.
-    RefusalForgetsEarlier: Script("a_refused_request_does_not_make_an_earlier_one_new");
+    RefusalForgetsEarlier: Script("a_rejected_request_does_not_make_an_earlier_one_look_new");
     /// A node that no longer serves a shard answers "not applied" to the retry of a write that it applied.
-    LeaverDisowns: Script("a_node_that_has_left_does_not_deny_a_write_that_it_took");
+    LeaverDisowns: Script("a_removed_node_does_not_deny_a_write_that_it_applied");
     /// A new replica proposes a row before it has the shard's watermark.
     LearnerProposes: Script("a_new_replica_proposes_no_row_before_it_has_the_watermark");
     /// A writer replicates entries within its region before a majority of the region has confirmed its store.
-    PushedInDoubt: Script("an_old_copy_writes_nothing_again_for_the_last_roster");
+    PushedInDoubt: Script("an_old_disk_does_not_append_entries_again_for_the_last_roster");
     /// A node proposes from its local row and watermark before peers have confirmed its store, or after it lost data.
-    ProposedInDoubt: Script("an_old_copy_proposes_nothing_that_is_forgotten");
+    ProposedInDoubt: Script("an_old_disk_does_not_propose_a_collected_row");
     /// A change stream emits all applied entries instead of stopping at the resolved timestamp.
     ToldBeyondResolved: Simulator;
     /// A node uses its wall clock as its resolved timestamp, although a restart can issue lower timestamps.
     ResolvedBeyondReserve: Simulator;
     /// A change stream emits a version once for every log entry that contains it.
-    ToldAtEachEntry: Simulator, Script("a_reader_is_told_each_version_once_wherever_it_asks");
+    ToldAtEachEntry: Simulator, Script("a_reader_gets_each_version_once_across_regions");
     /// A change stream treats a version as new when its timestamp equals the newest timestamp in the cursor.
     EqualClockIsNews: Simulator;
     /// A node resumes a change stream from a cursor that is ahead of the node's data.
@@ -582,15 +582,15 @@ rules! {
     /// A change stream omits changes while it sends the initial rows.
     RowsHideChanges: Simulator;
     /// Log entries are deleted as soon as all replicas have them, without being kept as change history.
-    HistoryForgotten: Simulator, Script("history_ends_by_its_time_and_says_so");
+    HistoryForgotten: Simulator, Script("a_cursor_is_too_old_once_its_history_expires");
     /// The change history of a log is treated as complete across entries that a shard transfer replaced.
     CopyKeepsHistory: Simulator;
     /// A node treats its local resolved timestamp as stable on all replicas.
     StableHere: Simulator;
     /// A change stream emits the expiry of a version that the reader has not received.
-    EndsBeforeTold: Script("a_time_to_live_ends_once_in_a_stream");
+    EndsBeforeTold: Script("a_stream_reports_an_expiry_once");
     /// A change stream silently omits the expiry of rows that were garbage-collected.
-    ForgottenEndsSkipped: Script("no_end_is_left_out_whose_row_is_forgotten");
+    ForgottenEndsSkipped: Script("a_reader_that_missed_the_expiry_of_a_collected_row_is_too_old");
     /// A strong change stream emits versions that no log entry marks as chosen.
     UnchosenTold: Simulator;
     /// A strong change stream emits a version after a newer version of the same row.
@@ -622,11 +622,11 @@ rules! {
     /// A cluster accepts zones before all nodes can read stored format 3.
     ZonesBeforeFormat3: Script("zones_wait_for_format_3");
     /// A node that lost the only voting replica of a keyspace never votes again in any keyspace.
-    LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_keeps_no_node_from_voting");
+    LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
     /// A node that lost the only voting replica of a keyspace serves the keyspace as if it were complete.
-    LostKeyspaceServed: Simulator, Script("a_lost_keyspace_keeps_no_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
+    LostKeyspaceServed: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
     /// A node forgets its unrecoverable shards when it restarts.
-    LostKeyspaceForgotten: Script("a_lost_keyspace_keeps_no_node_from_voting");
+    LostKeyspaceForgotten: Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
     /// Rebalancing moves an unrecoverable shard to a node that serves it as if it were complete.
     LostKeyspaceMoved: Script("a_lost_keyspace_is_not_moved_to_another_node");
     /// Quota shares stay in the region in which they were added.
@@ -652,7 +652,7 @@ rules! {
     /// A node keeps what it saw of a removed node's store when a new node gets the same number.
     FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
     /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
-    PredecessorRequestRepeated: Script("a_new_node_does_not_take_a_request_of_its_predecessor");
+    PredecessorRequestRepeated: Script("a_new_node_does_not_reapply_a_request_of_its_predecessor");
     /// A move ends while a write that was forwarded to or from a leaving node still waits for its reply.
     MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
     /// After a rollback, nodes ignore the writes that a joining node has forwarded, and the joining node ignores the replies.
@@ -684,7 +684,7 @@ rules! {
     /// A feed serves a cursor from the next cached page, although that page does not begin at the cursor.
     FeedServesNearestPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
     /// When a history segment expires, a log without entries in that segment loses its entries of a later segment.
-    SegmentDropsLaterMarks: Simulator, Script("history_lasts_its_time_in_every_log_and_segment");
+    SegmentDropsLaterMarks: Simulator, Script("history_is_fully_retained_in_every_log_and_segment");
     /// The size limit of the change history also discards the last five seconds.
     SizeLimitDropsRecentHistory: Simulator, Script("the_size_limit_keeps_the_last_five_seconds");
     /// A node does not report a damaged entry that it finds while it sends its change history to a new replica.
@@ -696,7 +696,7 @@ rules! {
     /// A change stream repeats a version after the row was collected and written again.
     RewrittenRowRepeats: Script("a_version_is_not_repeated_after_its_row_is_collected_and_rewritten");
     /// The session token does not cover the deleted rows that a scan or a listing omitted.
-    OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_brings_the_past_of_its_delete_along");
+    OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_adds_the_dependencies_of_its_delete");
     /// The session token does not cover the removal of a set element that a read did not find.
     RemovedElementNotInToken: Script("a_row_that_a_get_did_not_find_stays_deleted");
     /// The reported range of lost writes begins where the most advanced shard ends, so it omits the losses of other shards.

@@ -125,7 +125,7 @@ impl Access {
     }
 
     /// Records that a peer has rules. From now on, this node does not treat its lack of rules as open access.
-    pub(crate) fn note_that_there_are_some(&self) {
+    pub(crate) fn note_rules_exist(&self) {
         self.known.send_if_modified(|known| {
             let is_news = matches!(known, KnownRules::Nothing);
             if is_news {

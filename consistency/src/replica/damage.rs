@@ -12,7 +12,7 @@ use super::step::Turn;
 impl Replica {
     /// Handles a damaged record, and returns the error for the client. A row is repaired from a peer. Any other damage stops
     /// this node from voting.
-    pub(crate) fn meet_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
+    pub(crate) fn handle_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
         turn.note(Note::DamageMet);
         let help = match damage.family {
             Family::Data => "this node repairs the row from its peers automatically",

@@ -309,8 +309,8 @@ impl Replica {
             Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
             Timer::Retry(row) => self.on_retry_timer(turn, &row),
             Timer::Read(round) => self.on_read_timer(turn, round),
-            Timer::Seals => self.look_after_seals(turn),
-            Timer::Chain => self.look_after_chain(turn),
+            Timer::Seals => self.on_seal_timer(turn),
+            Timer::Chain => self.advance_chain(turn),
             Timer::Move => self.on_move_timer(turn),
             Timer::Repair => self.on_repair_timer(turn),
             Timer::Slots(from) => self.scan_unsettled_slots(turn, &from),
@@ -320,14 +320,14 @@ impl Replica {
 
     fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
         self.ask_overdue(turn);
-        self.come_back(turn);
+        self.advance_recovery(turn);
         self.recover_due_rows(turn);
         self.spread_shares(turn);
         self.shorten_conflict_log(turn);
         self.truncate_next_logs(turn);
         self.shorten_history(turn);
-        self.look_after_repairs(turn);
-        self.look_after_chain(turn);
+        self.advance_repairs(turn);
+        self.advance_chain(turn);
         self.schedule_maintenance(turn);
     }
 

@@ -323,7 +323,7 @@ impl Shard {
     }
 
     /// Whether a node's logs use rosters instead of seals, as far as this node knows.
-    pub(crate) fn goes_by_rosters(&self, node: NodeId) -> bool {
+    pub(crate) fn uses_rosters(&self, node: NodeId) -> bool {
         self.roster_set(node).is_some_and(|it| it.nodes.len() > 1)
             && !self.roster_of(node).is_some_and(|it| it.is_last())
     }

@@ -56,7 +56,7 @@ pub(crate) fn read_page(
     mut room: usize,
     whole: bool,
 ) -> Result<(Vec<(Bytes, Bytes)>, bool), Damaged> {
-    let Some((from, to)) = range_behind(shard, after) else {
+    let Some((from, to)) = range_after(shard, after) else {
         return Ok((Vec::new(), false));
     };
     let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
@@ -88,7 +88,7 @@ pub(crate) fn read_page(
 }
 
 /// The range of a shard's storage keys after the key `after`, or the whole shard if `after` is empty.
-pub(crate) fn range_behind(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes)> {
+pub(crate) fn range_after(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes)> {
     let from = match after.is_empty() {
         true => shard.prefix().to_vec(),
         // The smallest key that is greater than `after`.
@@ -130,7 +130,7 @@ pub(crate) fn read_run(
 }
 
 /// Deletes up to `room` records of a shard after the key `after`. Returns the last deleted key, or `None` at the end of the shard.
-pub(crate) fn delete_behind(
+pub(crate) fn delete_after(
     turn: &mut Turn<'_>,
     family: Family,
     shard: ShardId,
@@ -138,7 +138,7 @@ pub(crate) fn delete_behind(
     room: &mut usize,
 ) -> Result<Option<Bytes>, Damaged> {
     let mut keys = Vec::new();
-    let scanned = range_behind(shard, after).map_or(Ok(()), |(from, to)| {
+    let scanned = range_after(shard, after).map_or(Ok(()), |(from, to)| {
         turn.scan(family, &from, &to, &mut |key, _| {
             keys.push(Bytes::copy_from_slice(key));
             match keys.len() < *room {

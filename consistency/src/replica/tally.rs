@@ -97,7 +97,7 @@ impl Replica {
     }
 
     /// Resets the totals after this node's shards or their replicas have changed. Heartbeats list the logs of the `changed` shards again.
-    pub(crate) fn count_anew(&mut self, changed: &[ShardId]) {
+    pub(crate) fn reset_tally(&mut self, changed: &[ShardId]) {
         let (tally, shards) = (&mut self.tally, &mut self.shards);
         tally.applied = 0;
         tally.held.retain(|shard| shards.contains_key(shard));
@@ -148,7 +148,7 @@ impl Replica {
     }
 
     /// Makes the next heartbeats list all shards in which a local log may have become shorter.
-    pub(crate) fn state_all_again(&mut self) {
+    pub(crate) fn announce_all_logs_again(&mut self) {
         let stated = self.tally.stated.iter().map(|(_, shard)| *shard);
         let may_shorten = |it: &Shard| it.may_shorten(self.me.node);
         let is_due = |it: &ShardId| {

@@ -346,7 +346,7 @@ impl Inbound {
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
                     if known.access_version > 0 {
-                        self.edge.access().note_that_there_are_some();
+                        self.edge.access().note_rules_exist();
                     }
                     self.edge.heard().said(self.peer, known);
                 }

@@ -19,7 +19,7 @@ impl Replica {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
             turn.note(Note::Fenced);
-            self.tell_former(turn, envelope);
+            self.inform_former_node(turn, envelope);
             return false;
         };
         if envelope.cluster != cluster || envelope.start < peer.fence.max(peer.start) {
@@ -86,7 +86,7 @@ impl Replica {
         peer.heard_at = Some(now);
         peer.answered_at = Some(now);
         peer.reset_connection_state();
-        self.tell_configuration(turn, node);
+        self.send_configuration(turn, node);
         // A node that lost data also asks, because the peer may know a higher start number and would then drop its messages.
         if !self.votes() {
             self.ask_about_start(turn, node);
@@ -187,6 +187,6 @@ impl Replica {
             self.store_seen_of(turn, from);
         }
         self.after_heartbeat(turn, from, heartbeat);
-        self.begin_anew(turn);
+        self.request_new_store(turn);
     }
 }

@@ -27,7 +27,7 @@ use crate::record::{Entry, Record};
 use crate::request::{Command, Level, Request, Scan};
 use crate::version::{Origin, Seq};
 
-use crate::replica::stored::range_behind;
+use crate::replica::stored::range_after;
 use crate::replica::{Replica, Timer};
 
 /// Ranges that are predicted for one step of a background task. Each range costs a round of loading, and a step passes many ranges
@@ -303,7 +303,7 @@ impl Replica {
             return;
         };
         if let Some((last, _)) = page.rows.last().filter(|_| page.more) {
-            range.to = range_behind(page.shard, last.as_bytes()).map(|(behind, _)| behind);
+            range.to = range_after(page.shard, last.as_bytes()).map(|(behind, _)| behind);
         }
         if let Prefetched::Until(next) = reads.scan(range, &mut |_, _| {}) {
             for (row, _) in page.rows.iter().filter(|(row, _)| *row.as_bytes() >= next) {
@@ -410,6 +410,6 @@ fn shard_range(
     records: usize,
     bytes: usize,
 ) -> Option<ScanRange> {
-    let (from, to) = range_behind(shard, after)?;
+    let (from, to) = range_after(shard, after)?;
     Some(ScanRange::new(family, from, Some(to), records, bytes))
 }

@@ -49,7 +49,7 @@ impl Replica {
             return;
         }
         let shard = job.request.command.shard();
-        if let Some(node) = self.first_taken_by(&job.request) {
+        if let Some(node) = self.node_of_first_attempt(&job.request) {
             self.ask_who_took(turn, id, node);
             return;
         }

@@ -64,7 +64,7 @@ impl Replica {
             };
             let quota = self
                 .quota(turn, row)
-                .map_err(|damage| self.meet_damage(turn, damage))?;
+                .map_err(|damage| self.handle_damage(turn, damage))?;
             if self.own_share(row, &quota) < amount {
                 self.request_shares(turn, id, row.clone(), amount, &quota)?;
                 return Ok(false);
@@ -286,7 +286,7 @@ impl Replica {
         let quota = match self.quota(turn, &row) {
             Ok(quota) => quota,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };

@@ -56,7 +56,7 @@ impl Replica {
     ) -> Result<Reply, Refusal> {
         let record = self
             .read_for_reply(turn, row)
-            .map_err(|damage| self.meet_damage(turn, damage))?;
+            .map_err(|damage| self.handle_damage(turn, damage))?;
         let state = record.as_ref().map(|r| &r.state);
         let moment = self.moment_for(turn, request);
         let answer = answer_at(state, moment)?;
@@ -156,9 +156,9 @@ impl Replica {
             }
         };
         turn.scan_ordered(Family::Data, range.start(), range.end(), order, &mut visit)
-            .map_err(|damage| self.meet_damage(turn, damage))?;
+            .map_err(|damage| self.handle_damage(turn, damage))?;
         if let Some(damage) = damage {
-            return Err(self.meet_damage(turn, damage));
+            return Err(self.handle_damage(turn, damage));
         }
         let answer = Answer::Page { rows, next };
         Ok(self.local_reply(turn, request, answer, &seen, shard))
@@ -271,7 +271,7 @@ impl Replica {
     ) -> Result<(Change, Answer), Refusal> {
         let record = self
             .record(turn, row)
-            .map_err(|damage| self.meet_damage(turn, damage))?;
+            .map_err(|damage| self.handle_damage(turn, damage))?;
         let before = record.as_ref().map(|r| &r.state);
         let state = self.local_change(request, before, dot, hlc)?;
         let state = match &request.command {

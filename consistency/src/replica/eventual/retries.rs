@@ -238,7 +238,7 @@ impl RecentRequests {
 
 impl Replica {
     /// The other node, if any, that received the first attempt of an eventual or session write. Only that node knows the outcome.
-    pub(crate) fn first_taken_by(&self, request: &Request) -> Option<NodeId> {
+    pub(crate) fn node_of_first_attempt(&self, request: &Request) -> Option<NodeId> {
         let (node, _) = request.retry_of?;
         let elsewhere = node != self.me.node && !self.rules.broken(Mutant::RetryTakenElsewhere);
         (elsewhere && is_remembered_here(request)).then_some(node)

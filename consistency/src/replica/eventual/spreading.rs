@@ -29,7 +29,7 @@ use crate::value::{Quota, State};
 use crate::replica::Replica;
 use crate::replica::eventual::EventualState;
 use crate::replica::step::Turn;
-use crate::replica::stored::range_behind;
+use crate::replica::stored::range_after;
 
 /// The quota rows that this node still has to check. A restart scans all rows, so none of this is stored.
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Replica {
         for row in due {
             self.eventual.spreading.queue.remove(&row);
             if let Err(damage) = self.spread_row(turn, row) {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
             }
         }
         self.scan_quotas(turn);
@@ -242,7 +242,7 @@ impl Replica {
         after: &Bytes,
         room: &mut usize,
     ) -> Option<Bytes> {
-        let (from, to) = range_behind(shard, after)?;
+        let (from, to) = range_after(shard, after)?;
         let (spreading, now) = (&mut self.eventual.spreading, turn.now.monotonic);
         let mut last = None;
         let read = turn.scan(Family::Data, &from, &to, &mut |key, record| {
@@ -260,7 +260,7 @@ impl Replica {
         if let Err(damage) = read {
             // Continue after the damaged row. Its repair changes the row, which adds it to the queue.
             last = (damage.key > *after).then(|| damage.key.clone());
-            self.meet_damage(turn, damage);
+            self.handle_damage(turn, damage);
         }
         last
     }

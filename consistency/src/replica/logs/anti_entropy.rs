@@ -187,7 +187,7 @@ impl Replica {
     }
 
     /// After a pull has been answered, lets the other peers that are ahead in the shard be pulled.
-    pub(crate) fn ask_others(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn pull_from_other_peers(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let ahead = self
             .peers
             .iter()
@@ -335,7 +335,7 @@ impl Replica {
             self.take_committed(turn, shard, run);
             self.acknowledge(turn, shard, origin);
         }
-        let whole = self.believe_statements(shard, &statements) && !more;
+        let whole = self.adopt_statements(shard, &statements) && !more;
         self.progressed(turn, shard);
         // Pull again only after progress. Rejected entries would be sent in an endless loop, so they wait for the next exchange.
         if more && self.applied_in(shard) > before {
@@ -346,7 +346,7 @@ impl Replica {
         }
         self.catch_up(turn, from, None);
         if !more {
-            self.ask_others(turn, shard);
+            self.pull_from_other_peers(turn, shard);
         }
     }
 
@@ -359,7 +359,7 @@ impl Replica {
 
     /// Adopts each forwarded closed timestamp if this node has the entries that it depends on. Returns whether this node has
     /// the entries for all of them.
-    pub(crate) fn believe_statements(&mut self, shard: ShardId, statements: &[Statement]) -> bool {
+    pub(crate) fn adopt_statements(&mut self, shard: ShardId, statements: &[Statement]) -> bool {
         let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         let Some(held) = self.shards.get_mut(&shard) else {
             return true;

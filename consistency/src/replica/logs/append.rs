@@ -43,7 +43,7 @@ impl Replica {
         waiting: Vec<PendingReply>,
     ) {
         if self.logs_nothing(shard) {
-            self.refuse_given_up(turn, waiting);
+            self.refuse_abandoned_writes(turn, waiting);
             return;
         }
         let origin = self.open_origin(turn);
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// Fails the requests that wait for an entry that this node will not commit.
-    pub(crate) fn refuse_given_up(
+    pub(crate) fn refuse_abandoned_writes(
         &mut self,
         turn: &mut Turn<'_>,
         waiting: impl IntoIterator<Item = PendingReply>,
@@ -491,7 +491,7 @@ impl Replica {
 
     /// Commits pending entries when this node votes again, which proves that they are not void. If rebalancing has made this
     /// node the only replica in its region, no acknowledgement would trigger the commit.
-    pub(crate) fn commit_what_waited(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn commit_pending_entries(&mut self, turn: &mut Turn<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {
                 self.commit_held(turn, shard, origin);

@@ -88,7 +88,7 @@ impl Replica {
         });
         if origin.node == self.me.node {
             if more {
-                self.meet_own_entries(turn, shard, origin);
+                self.on_unknown_own_entries(turn, shard, origin);
             }
             // If a peer returns entries of a local log as committed, they are no longer pending here.
             let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
@@ -100,7 +100,12 @@ impl Replica {
 
     /// Called when a peer has more of this node's log than the local store has. Entries leave the writer only when they are durable, so the
     /// store has lost data. The exception is a log that ended with an earlier loss, of which a peer may have kept more than recovery found.
-    pub(crate) fn meet_own_entries(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+    pub(crate) fn on_unknown_own_entries(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shard: ShardId,
+        origin: Origin,
+    ) {
         // Announce the entries like new local ones, so that peers that lack them pull them.
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
@@ -147,7 +152,7 @@ impl Replica {
                         Ok(None) if self.rules.broken(Mutant::EntriesOverGap) => continue,
                         Ok(None) => break,
                         Err(damage) => {
-                            self.meet_damage(turn, damage);
+                            self.handle_damage(turn, damage);
                             break;
                         }
                     };
@@ -188,7 +193,7 @@ impl Replica {
             match turn.take_row(&change.row) {
                 Ok(before) => self.apply_change(turn, region, entry, change, before),
                 Err(damage) => {
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                 }
             }
         }

@@ -202,7 +202,7 @@ impl Replica {
     }
 
     /// Repeats at startup which entries the store may delete.
-    pub(crate) fn tell_dispensable(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn emit_all_dispensable(&mut self, turn: &mut Turn<'_>) {
         self.logs.history.store(turn);
         for (shard, held) in &self.shards {
             for origin in held.logs.keys() {

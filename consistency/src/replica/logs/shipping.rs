@@ -37,7 +37,7 @@ impl Replica {
             }
             Ok(None) => {}
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
             }
         }
     }

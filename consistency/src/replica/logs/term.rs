@@ -149,7 +149,7 @@ impl Replica {
         if !self.rules.broken(Mutant::SealNotDurable) {
             turn.store(Family::Meta, layout::seals(shard), &held.seals);
         }
-        self.membership.look_again_at(writer);
+        self.membership.recheck_seals_of(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
             // The last heartbeat vouched for the writer only up to now. A later push must not extend that statement.
             self.note_assigned(shard);

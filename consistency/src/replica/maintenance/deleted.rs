@@ -19,7 +19,7 @@ use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::{Turn, damaged};
-use crate::replica::stored::range_behind;
+use crate::replica::stored::range_after;
 
 /// The state of the search for tombstones.
 #[derive(Clone, Debug, Default)]
@@ -223,7 +223,7 @@ fn visit_rows(
     room: &mut usize,
     go_on: &mut dyn FnMut(Row, Record) -> bool,
 ) -> Result<Option<Bytes>, Damaged> {
-    let Some((from, to)) = range_behind(shard, after) else {
+    let Some((from, to)) = range_after(shard, after) else {
         return Ok(None);
     };
     let (mut last, mut failed) = (None, None);

@@ -259,7 +259,7 @@ impl Replica {
     }
 
     /// Runs periodically to start the comparisons that are due and abandon those whose peer is unresponsive.
-    pub(crate) fn look_after_repairs(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn advance_repairs(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let repairs = &mut self.maintenance.repairs;
         if !repairs.passes.is_empty() {
@@ -462,7 +462,7 @@ impl Replica {
                                 .remove(&(pass.name.with, pass.name.number));
                         }
                     }
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                 }
             }
         }
@@ -833,7 +833,7 @@ impl Replica {
             Ok(true) if missed => self.count_repaired_row(turn, from),
             Ok(_) => {}
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
             }
         }
     }

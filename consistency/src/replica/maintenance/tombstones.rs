@@ -145,7 +145,7 @@ impl Replica {
         let found = match self.find_tombstones(turn) {
             Ok(found) => found,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };
@@ -506,7 +506,7 @@ impl Replica {
         match found.collect::<Result<Vec<_>, Damaged>>() {
             Ok(found) => Some(found),
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 None
             }
         }

@@ -107,7 +107,7 @@ pub(crate) struct Sealer {
 
 impl Membership {
     /// Marks a writer for the next check, because one of its seals has changed.
-    pub(crate) fn look_again_at(&mut self, writer: NodeId) {
+    pub(crate) fn recheck_seals_of(&mut self, writer: NodeId) {
         self.sealer.idle.remove(&writer);
     }
 
@@ -165,7 +165,7 @@ impl Replica {
     }
 
     /// Runs the periodic check, and starts the seals that are due.
-    pub(crate) fn look_after_seals(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_seal_timer(&mut self, turn: &mut Turn<'_>) {
         let (now, step) = (turn.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
         let sealer = &mut self.membership.sealer;
         if sealer

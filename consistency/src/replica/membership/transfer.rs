@@ -328,7 +328,7 @@ impl Replica {
         }
         let taken = match self.take_votes(turn, &page.votes) {
             Ok(taken) => taken,
-            Err(damage) => return drop(self.meet_damage(turn, damage)),
+            Err(damage) => return drop(self.handle_damage(turn, damage)),
         };
         if taken.is_some() && page.next.is_none() {
             return self.on_last_page(turn, from, page);

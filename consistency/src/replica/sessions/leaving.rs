@@ -63,7 +63,7 @@ impl Replica {
         };
         // Reads and retries are taken back when a link closes.
         !request.command.is_read()
-            && self.first_taken_by(request).is_none()
+            && self.node_of_first_attempt(request).is_none()
             && self.peers.get(&target).is_some_and(|it| it.reachable(now))
             && (self.is_about_to_leave(self.me.node) || self.is_about_to_leave(target))
     }

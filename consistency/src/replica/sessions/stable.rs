@@ -29,7 +29,10 @@ impl Replica {
         let writers = peers.filter(|(node, it)| !it.shared.is_empty() && !self.is_outdated(**node));
         let theirs = writers.map(|(_, it)| it.known_everywhere());
         let uncommitted = self.logs.uncommitted().oldest().map(|it| Hlc(it.0 - 1));
-        let promised = self.tally.examples().map(|it| self.own_word(it));
+        let promised = self
+            .tally
+            .examples()
+            .map(|it| self.own_closed_timestamp_limit(it));
         let own = promised
             .chain(uncommitted)
             .chain([self.clock.within_reserve()]);

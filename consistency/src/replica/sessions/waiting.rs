@@ -62,7 +62,7 @@ impl Replica {
             let first = |origin: &Origin| held.uncommitted.first(*origin).map(|it| it.entry.hlc);
             let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
-            let before = before.min(self.own_word(shard));
+            let before = before.min(self.own_closed_timestamp_limit(shard));
             return match self.membership.standing() {
                 // The end of the own log is unknown: nothing is sure.
                 Standing::Lost => Hlc::ZERO,
@@ -558,7 +558,7 @@ impl Replica {
                 .collect()
         };
         let back = unanswered(&|request| request.command.is_read());
-        for id in unanswered(&|request| self.first_taken_by(request).is_some()) {
+        for id in unanswered(&|request| self.node_of_first_attempt(request).is_some()) {
             self.finish(turn, id, Err(unknown(TAKER_AWAY)));
         }
         for id in back {
@@ -613,7 +613,7 @@ impl Replica {
         self.jobs.get(&id).is_some_and(|job| {
             let placement = self.placement_of(job.request.command.shard());
             let serves = self.role_for(&job.request)(&placement).contains(from);
-            !serves && self.first_taken_by(&job.request).is_none()
+            !serves && self.node_of_first_attempt(&job.request).is_none()
         })
     }
 

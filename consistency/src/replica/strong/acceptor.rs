@@ -285,7 +285,7 @@ impl Replica {
                 return;
             }
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };
@@ -350,7 +350,7 @@ impl Replica {
         let mut slot = match self.load_slot(turn, &vote.row) {
             Ok(slot) => slot,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };
@@ -425,7 +425,7 @@ impl Replica {
         let (slot, record) = match self.load_row(turn, &vote.row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };

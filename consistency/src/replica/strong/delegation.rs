@@ -205,7 +205,7 @@ impl Replica {
         let (mut slot, record) = match self.load_row(turn, &group.vote.row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };
@@ -274,7 +274,7 @@ impl Replica {
         let mut slot = match self.load_slot(turn, &group.vote.row) {
             Ok(slot) => slot,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };

@@ -173,7 +173,7 @@ impl Replica {
     /// Fails all running and queued operations on a row whose local record is damaged. Their results could omit writes that
     /// the record contained.
     pub(crate) fn refuse_damaged(&mut self, turn: &mut Turn<'_>, row: &Row, damage: Damaged) {
-        let refusal = self.meet_damage(turn, damage);
+        let refusal = self.handle_damage(turn, damage);
         self.refuse_row(turn, row, &refusal);
     }
 

@@ -71,7 +71,7 @@ impl Replica {
         let (slot, record) = match self.load_row(turn, &row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                let refusal = self.meet_damage(turn, damage);
+                let refusal = self.handle_damage(turn, damage);
                 self.finish(turn, id, Err(refusal));
                 return;
             }
@@ -261,7 +261,7 @@ impl Replica {
         match record {
             Ok(record) => self.answer_read(turn, read, ballot, value, record),
             Err(damage) => {
-                let refusal = self.meet_damage(turn, damage);
+                let refusal = self.handle_damage(turn, damage);
                 self.finish(turn, read.job, Err(refusal));
             }
         }

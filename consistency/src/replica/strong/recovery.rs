@@ -91,7 +91,7 @@ impl Replica {
         });
         match (looked, last) {
             (Err(damage), _) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
             }
             (Ok(()), Some(next)) if !self.rules.broken(Mutant::SlotScanEndsAfterBatch) => {
                 let at = turn.now.monotonic + Duration::from_millis(RECOVERY_SLOTS_MS);
@@ -160,7 +160,7 @@ impl Replica {
                 }
                 Ok(_) => {}
                 Err(damage) => {
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                     // Try again later, when the row has been repaired.
                     self.strong.unsettled.accepted(&row, ballot, now);
                     continue;

@@ -111,7 +111,7 @@ impl Replica {
                     sent.push((row, record));
                 }
                 Err(damage) => {
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                 }
             }
             if room == 0 {

@@ -12,7 +12,7 @@ use crate::limits::{REPAIR_STEP_BYTES, REPAIR_STEP_SHARDS, REPAIR_SYMBOLS_MAX};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::replica::step::Turn;
-use crate::replica::stored::range_behind;
+use crate::replica::stored::range_after;
 use crate::sketch::{Item, Secret, Symbols};
 
 /// Identifies a comparison.
@@ -162,7 +162,7 @@ impl Pass {
         rows: &mut usize,
         room: &mut usize,
     ) -> Result<bool, Damaged> {
-        let Some((from, to)) = range_behind(shard, &self.after) else {
+        let Some((from, to)) = range_after(shard, &self.after) else {
             return Ok(false);
         };
         let (mut more, mut failed) = (false, None);

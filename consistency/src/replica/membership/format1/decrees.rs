@@ -594,7 +594,7 @@ impl Replica {
             let run = match read_run(turn, *shard, *origin, held + 1..=log.logged, &mut budget) {
                 Ok(run) => run,
                 Err(damage) => {
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                     return;
                 }
             };

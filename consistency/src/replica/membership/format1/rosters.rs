@@ -174,7 +174,7 @@ impl Replica {
     /// Whether a shard's logs in this region follow rosters instead of seals.
     pub(crate) fn keeps_roster(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
-        held.is_some_and(|it| it.goes_by_rosters(self.me.node))
+        held.is_some_and(|it| it.uses_rosters(self.me.node))
     }
 
     /// The term of the entries that this node logs now. While the node is closed, its entries go beyond the ends of its old logs.
@@ -222,7 +222,7 @@ impl Replica {
 
     /// The time up to which this node may rely on its own closed timestamp. If it has accepted a roster that is not known to be chosen, a
     /// writer that it does not count may write after the time of that acceptance.
-    pub(crate) fn own_word(&self, shard: ShardId) -> Hlc {
+    pub(crate) fn own_closed_timestamp_limit(&self, shard: ShardId) -> Hlc {
         let open = self
             .neighbours_of(shard)
             .filter(|it| it.acceptor.unresolved().is_some());

@@ -159,7 +159,7 @@ impl Replica {
             if self.membership.deciding.attempt.is_none() {
                 self.membership.deciding.hurry();
             }
-            self.look_after_chain(turn);
+            self.advance_chain(turn);
         }
     }
 
@@ -290,7 +290,7 @@ impl Replica {
     }
 
     /// Starts an attempt if one is due: to propose a change, to list this store, or to decide a version that was accepted but not chosen.
-    pub(crate) fn look_after_chain(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn advance_chain(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if now < self.membership.deciding.next_at || self.is_removed() {
             return;
@@ -549,7 +549,7 @@ impl Replica {
         next: Option<&Arc<Configuration>>,
     ) {
         if version <= self.version() {
-            return self.tell_configuration(turn, to);
+            return self.send_configuration(turn, to);
         }
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over

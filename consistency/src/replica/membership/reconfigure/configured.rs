@@ -82,7 +82,7 @@ impl Replica {
     }
 
     /// Sends the configuration to a peer, if there is one.
-    pub(crate) fn tell_configuration(&mut self, turn: &mut Turn<'_>, to: NodeId) {
+    pub(crate) fn send_configuration(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         if let Some(chosen) = self.membership.configuration.clone() {
             self.send(turn, to, Message::Chain(Chain::Chosen(chosen)));
         }
@@ -93,7 +93,7 @@ impl Replica {
         let (from, theirs, message) = (envelope.from, envelope.configuration, &envelope.message);
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         if theirs < self.version() && is_heartbeat {
-            self.tell_configuration(turn, from);
+            self.send_configuration(turn, from);
         }
         // An older heartbeat has no closed timestamp for the shards that this node has gained since. It may also be from a move that was
         // rolled back, so it may state entries that are now void, and vouch under a seal that was deleted.
@@ -124,12 +124,12 @@ impl Replica {
 
     /// Handles a message from a node that is not a peer. If either node has left the cluster, the sender may not know that yet and may have
     /// no other way to learn it, so this sends it the configuration.
-    pub(crate) fn tell_former(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+    pub(crate) fn inform_former_node(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
         let is_known = envelope.cluster == self.topology.cluster
             && self.topology.region_of(envelope.from).is_some();
         let is_behind = envelope.configuration < self.version();
         if is_known && is_behind && matches!(envelope.message, Message::Heartbeat(_)) {
-            self.tell_configuration(turn, envelope.from);
+            self.send_configuration(turn, envelope.from);
         }
     }
 
@@ -201,7 +201,7 @@ impl Replica {
         // This includes the peers that the version removes.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.tell_configuration(turn, node);
+            self.send_configuration(turn, node);
         }
         let rate = |moves: &Moves| moves.under_way.as_ref().map(|it| it.max_rate);
         if rate(&moves) != rate(&chosen.moves) {

@@ -28,7 +28,7 @@ use crate::replica::membership::transfer::stage::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
-use crate::replica::stored::{delete_behind, read_meta, read_named};
+use crate::replica::stored::{delete_after, read_meta, read_named};
 use crate::replica::{Replica, Timer};
 use crate::request::{Level, Request};
 use crate::topology::Topology;
@@ -308,7 +308,7 @@ impl Replica {
         self.place_shards(turn);
         if is_other_move && before.under_way.is_some() && self.keeps_history() {
             // The store had to keep all entries of the arriving shards until now.
-            self.tell_dispensable(turn);
+            self.emit_all_dispensable(turn);
         }
         self.notice_skipped_stage(turn, before);
         self.forget_former_sets(turn);
@@ -435,7 +435,7 @@ impl Replica {
                 .filter(|(_, held)| held.holders().contains(*node));
             peer.share(shared.map(|(shard, _)| *shard).collect());
         }
-        self.count_anew(&changed);
+        self.reset_tally(&changed);
         // A peer that holds none of these shards may be the only one that knows a roster that others need now.
         self.resend_rosters();
         self.keep_rosters_of(&changed);
@@ -547,7 +547,7 @@ impl Replica {
                 self.send_heartbeats_now(turn);
             }
             self.watch_silence(turn.now.monotonic);
-            self.look_after_chain(turn);
+            self.advance_chain(turn);
         }
         self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
     }
@@ -582,7 +582,7 @@ impl Replica {
                 returns |= self.placement_of(shard).holders().contains(self.me.node);
                 continue;
             };
-            let next = match delete_behind(turn, *of, shard, &after, &mut room) {
+            let next = match delete_after(turn, *of, shard, &after, &mut room) {
                 Ok(Some(last)) if !self.rules.broken(Mutant::DeletionEndsAfterBatch) => {
                     (family, last)
                 }
@@ -592,7 +592,7 @@ impl Replica {
                     (family, damage.key)
                 }
                 Err(damage) => {
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                     room = 0;
                     (family, after)
                 }

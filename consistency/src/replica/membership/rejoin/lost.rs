@@ -15,7 +15,7 @@
 //!
 //! # Reading order
 //!
-//! 1. This file: the phases, driven by `come_back`.
+//! 1. This file: the phases, driven by `advance_recovery`.
 //! 2. `lost/obstacle.rs`: the peers that must respond, and the reasons why recovery can be blocked.
 //! 3. `lost/own_logs.rs`: recovering the node's own logs, and readmission.
 //! 4. `lost/gaps.rs`: recording writes that are permanently lost.
@@ -43,7 +43,7 @@ use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::membership::transfer::Fetches;
 use crate::replica::step::Turn;
-use crate::replica::stored::delete_behind;
+use crate::replica::stored::delete_after;
 use crate::version::{Ballot, Origin, ShardEpoch};
 
 /// The progress of recovery. None of it survives a restart.
@@ -219,7 +219,7 @@ impl Replica {
     }
 
     /// Advances the recovery of a node that has lost data, and readmits the node when recovery is complete.
-    pub(crate) fn come_back(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn advance_recovery(&mut self, turn: &mut Turn<'_>) {
         self.forget_released_unrecoverable(turn);
         let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
             return;
@@ -306,12 +306,12 @@ impl Replica {
             && let Some((shard, after)) = left.pop_first()
         {
             self.strong.forget_accepted(shard);
-            match delete_behind(turn, Family::Slot, shard, &after, &mut room) {
+            match delete_after(turn, Family::Slot, shard, &after, &mut room) {
                 Ok(_) if self.rules.broken(Mutant::LostSlotsKeptAfterBatch) => {}
                 Ok(last) => left.extend(last.map(|it| (shard, it))),
                 Err(damage) => {
                     left.insert(shard, after);
-                    self.meet_damage(turn, damage);
+                    self.handle_damage(turn, damage);
                     return None;
                 }
             }

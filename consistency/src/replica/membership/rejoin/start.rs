@@ -289,7 +289,7 @@ impl Replica {
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
         }
-        self.tell_dispensable(turn);
+        self.emit_all_dispensable(turn);
         self.vote_if_vouched_for(turn);
         self.schedule_heartbeats(turn);
         self.schedule_maintenance(turn);
@@ -358,7 +358,7 @@ impl Replica {
             },
         );
         // The peer may have ignored a version while it waited for this response.
-        self.tell_configuration(turn, from);
+        self.send_configuration(turn, from);
     }
 
     /// Whether this node still needs a peer's response to its startup check. A quorum lets the node vote, but a peer that was unreachable
@@ -502,7 +502,7 @@ impl Replica {
             self.open_origin(turn);
         }
         // The node may have removed log entries or may vouch for a writer, and peers accept such statements only from a voting node.
-        self.state_all_again();
+        self.announce_all_logs_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
         turn.store(
@@ -511,7 +511,7 @@ impl Replica {
             &VerifiedPrefix::ALL,
         );
         turn.note(Note::VotesAgain);
-        self.commit_what_waited(turn);
+        self.commit_pending_entries(turn);
         self.send_heartbeats_now(turn);
     }
 

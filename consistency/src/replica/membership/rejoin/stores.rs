@@ -250,7 +250,7 @@ impl Replica {
 
     /// Asks the host process for a new store if this node's store is outdated. This waits until a quorum of other nodes is voting: if one
     /// of them has lost its disk, this store may have the only remaining copy of a vote.
-    pub(crate) fn begin_anew(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn request_new_store(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let eviction = self
             .membership

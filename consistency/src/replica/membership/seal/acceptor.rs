@@ -101,7 +101,7 @@ impl Replica {
                     match read_run(turn, tail.shard, origin, first..=end, &mut room) {
                         // Truncated entries are committed, and arrive with a copy of the shard's rows.
                         Ok(run) => tail.runs.extend((!run.entries.is_empty()).then_some(run)),
-                        Err(damage) => drop(self.meet_damage(turn, damage)),
+                        Err(damage) => drop(self.handle_damage(turn, damage)),
                     }
                 }
             }

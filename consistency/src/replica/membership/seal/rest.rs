@@ -72,7 +72,7 @@ impl Replica {
             if self.logs_nothing(shard) {
                 let rest = self.take_all_rest(turn, shard);
                 let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
-                self.refuse_given_up(turn, waiting);
+                self.refuse_abandoned_writes(turn, waiting);
             }
         }
     }

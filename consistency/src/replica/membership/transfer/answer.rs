@@ -49,7 +49,7 @@ impl Replica {
             page.epoch = epoch;
         }
         let filled = self.fill_page(turn, from, fetch, &mut page);
-        let filled = filled.map_err(|damage| self.meet_damage(turn, damage));
+        let filled = filled.map_err(|damage| self.handle_damage(turn, damage));
         filled.ok().map(|()| page)
     }
 

@@ -39,7 +39,7 @@ use crate::replica::Replica;
 use crate::replica::peer::PullPurpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
 use crate::replica::step::Turn;
-use crate::replica::stored::{range_behind, read_named, read_page};
+use crate::replica::stored::{range_after, read_named, read_page};
 
 impl RowCopy {
     /// Lowers each log position to the one that this page's sender has applied.
@@ -66,7 +66,7 @@ fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
     let (Some((first, _)), Some((last, _))) = (page.rows.first(), page.rows.last()) else {
         return true;
     };
-    let Some((behind, _)) = range_behind(page.shard, last.as_bytes()) else {
+    let Some((behind, _)) = range_after(page.shard, last.as_bytes()) else {
         return false;
     };
     let mut is_empty = true;
@@ -107,7 +107,7 @@ impl Replica {
             return self.send_page_of_rows(turn, from, shard, after);
         }
         match (self.entries_beyond(turn, shard, &have), after) {
-            (Err(damage), _) => drop(self.meet_damage(turn, damage)),
+            (Err(damage), _) => drop(self.handle_damage(turn, damage)),
             // A rolled-back store has forgotten which entries it had truncated.
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
                 self.send_page_of_rows(turn, from, shard, after)
@@ -123,7 +123,7 @@ impl Replica {
         let (records, more) = match read_page(turn, Family::Data, shard, &after, room, whole) {
             Ok(page) => page,
             Err(damage) => {
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
                 return;
             }
         };
@@ -239,7 +239,7 @@ impl Replica {
         // If the copy brought nothing, repeating it would not help. The next anti-entropy exchange tries again.
         match self.applied_in(shard) > before {
             true => self.pull(turn, from, shard, purpose),
-            false => self.ask_others(turn, shard),
+            false => self.pull_from_other_peers(turn, shard),
         }
     }
 
@@ -258,7 +258,7 @@ impl Replica {
                 self.join_to(turn, row, None, record, page.retired);
             } else if let Err(damage) = self.join_row(turn, row, record, page.retired) {
                 // The local row is damaged. `maintenance/repair` restores it.
-                self.meet_damage(turn, damage);
+                self.handle_damage(turn, damage);
             }
         }
         true
@@ -310,7 +310,7 @@ impl Replica {
     /// Deletes the local rows in a page's range that its sender has garbage-collected. There may be millions between two rows of the page,
     /// so this can stop early. It then returns the last key that it examined.
     fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
-        let (from, end) = range_behind(page.shard, &page.after)?;
+        let (from, end) = range_after(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);
         let to = last.map_or(end, |(row, _)| row.as_bytes().clone());
         let held: BTreeSet<&Bytes> = page.rows.iter().map(|(row, _)| row.as_bytes()).collect();
@@ -338,7 +338,7 @@ impl Replica {
             // A damaged row ends the scan, and more rows to delete may follow it.
             is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
             looked_at = looked_at.max(Some(page.after.clone().max(damage.key.clone())));
-            self.meet_damage(turn, damage);
+            self.handle_damage(turn, damage);
         }
         for key in forgotten {
             turn.delete(Family::Data, key);
@@ -372,7 +372,7 @@ impl Replica {
             }
             if origin.node == self.me.node {
                 if log.logged < *seq {
-                    self.meet_own_entries(turn, shard, *origin);
+                    self.on_unknown_own_entries(turn, shard, *origin);
                 }
                 // Other replicas have applied more of this node's log than it knew, so those entries are committed.
                 match self.may_be_void(shard, *origin) {

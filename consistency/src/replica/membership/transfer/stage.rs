@@ -193,7 +193,7 @@ impl Replica {
         statements: &[Statement],
     ) {
         if !self.rules.broken(Mutant::AbsentNeverClosed) {
-            self.believe_statements(shard, statements);
+            self.adopt_statements(shard, statements);
         }
         let one_is_enough =
             self.stage() == Some(Stage::Joint) && self.rules.broken(Mutant::CopiesFromOne);

@@ -63,7 +63,7 @@ impl Replica {
         self.find_own_logs(turn, told.iter().map(|it| it.1).collect());
         // This node must finish committing the recovered entries that are not known to be committed.
         if let Err(damage) = self.restore_uncommitted(turn.reader) {
-            self.meet_damage(turn, damage);
+            self.handle_damage(turn, damage);
             return;
         }
         let Some(RecoveryPhase::Votes(votes)) = self.membership.loss.take().map(|it| it.part)
@@ -105,8 +105,8 @@ impl Replica {
                 self.note_assigned(shard);
             }
         }
-        self.state_all_again();
-        self.commit_what_waited(turn);
+        self.announce_all_logs_again();
+        self.commit_pending_entries(turn);
         self.membership.reset_sealer();
         self.acknowledge_region(turn);
         self.send_heartbeats_now(turn);
