@@ -1,7 +1,7 @@
 //! A lock with a renewed lease and a fencing number.
 //!
 //! A lock is one register with a time to live, and every step is a strong compare-and-set. The Python and TypeScript SDKs follow
-//! the same protocol, which `docs/build/locks.md` specifies. `lock/lease.rs` decides when to renew and when the lock is lost.
+//! the same protocol, which `client/conformance/protocols.md` specifies. `lock/lease.rs` decides when to renew and when the lock is lost.
 
 mod lease;
 

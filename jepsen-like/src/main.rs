@@ -72,13 +72,13 @@ enum Command {
     ///
     /// Exits with code 1 if a property is violated or cannot be decided.
     Check {
-        /// History files to check (see docs/internals/history-format.md).
+        /// History files to check (see jepsen-like/history-format.md).
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
     /// Convert a history to EDN, the format that Jepsen's tools read.
     Export {
-        /// History file to convert (see docs/internals/history-format.md).
+        /// History file to convert (see jepsen-like/history-format.md).
         file: PathBuf,
         /// Output file.
         #[arg(long)]

@@ -1,5 +1,5 @@
 //! The *archive* of a continuous backup: its layout, and reading it. `capture.rs` writes it. See
-//! `docs/operate/continuous-backup.md` for usage.
+//! `docs/operate/backup.md` for usage.
 //!
 //! ```text
 //! catalog/SEQUENCE                              the index of the archive; the highest sequence number counts

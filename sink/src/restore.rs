@@ -1,5 +1,5 @@
 //! `hansa-sink restore` and `hansa-sink undo`: bring back the rows of an earlier time from a continuous backup. See
-//! `docs/operate/point-in-time.md` for usage.
+//! `docs/operate/backup.md` for usage.
 //!
 //! Both commands compute each row's past state from the archive, and send only that state to the cluster. The nodes turn it into a
 //! change that can be merged any number of times (`consistency/src/value/restore.rs`).

@@ -41,7 +41,7 @@ fn read(path: &Path) -> anyhow::Result<History> {
     History::read(BufReader::new(file)).with_context(|| name.to_string())
 }
 
-/// Writes a history as EDN (docs/internals/history-format.md), of one key only if one is given; always `true`.
+/// Writes a history as EDN (jepsen-like/history-format.md), of one key only if one is given; always `true`.
 ///
 /// # Errors
 /// When a file cannot be read or written, when it is no history, and when it has no operation on the key.

@@ -1,6 +1,6 @@
 //! The history of a test run: one JSON line per client operation and per fault.
 //!
-//! The types here implement `docs/internals/history-format.md`. Start with [`History`] and [`Record`]. [`events`]
+//! The types here implement `jepsen-like/history-format.md`. Start with [`History`] and [`Record`]. [`events`]
 //! defines the lines that describe faults and resource use.
 //!
 //! The format only grows. A reader preserves unknown fields, but rejects an unknown operation, level or status, because
@@ -85,7 +85,7 @@ pub enum Op {
     Final,
     /// The digest (`value`, text) of the data that `key` names (a shard or a keyspace), as `node` reports it.
     Digest,
-    /// A fault began, changed or ended; `value` is a structured one (see `docs/internals/history-format.md`) or text for people.
+    /// A fault began, changed or ended; `value` is a structured one (see `jepsen-like/history-format.md`) or text for people.
     Nemesis,
     /// What `node` uses; `value` has `memory`, `disk` (bytes) and `files`.
     Usage,

@@ -1,7 +1,7 @@
 //! Workloads: the operations that test clients send, independent of the engine and the database.
 //!
 //! A [`Workload`] names a mix of operations. A [`Generator`] turns it into [`Intent`]s, which an engine executes and
-//! records. The generator follows two rules that the checkers need (`docs/internals/history-format.md`, Rules):
+//! records. The generator follows two rules that the checkers need (`jepsen-like/history-format.md`, Rules):
 //!
 //! - Keys rotate, so that the history of each key stays small enough to check.
 //! - Values are unique per key, and amounts identify their increments, so that a read reveals which writes it saw.

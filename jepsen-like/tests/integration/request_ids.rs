@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const SHORT: Duration = Duration::from_millis(500);
 /// Longer than any cluster takes to settle, on a loaded machine with an unoptimised binary.
 const SETTLED: Duration = Duration::from_secs(60);
-/// What a strong increment adds (`docs/internals/history-format.md`, Rules).
+/// What a strong increment adds (`jepsen-like/history-format.md`, Rules).
 const UNIT: i64 = 1 << 40;
 
 async fn start() -> HansaTarget {

@@ -1,4 +1,4 @@
-//! The commands of docs/operate/continuous-backup.md against a demo cluster. `history.rs` checks the restored data.
+//! The commands of docs/operate/backup.md against a demo cluster. `history.rs` checks the restored data.
 
 use std::fs;
 

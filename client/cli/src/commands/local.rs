@@ -2,7 +2,7 @@
 //!
 //! The node itself is implemented in the crate `hansa_node`. These commands load its settings and manage its process. A
 //! flag overrides an environment variable, which overrides the settings file, which overrides the default. See
-//! `docs/operate/configuration.md`.
+//! `docs/operate/deploy.md`.
 //!
 //! Reading order:
 //!

@@ -624,7 +624,8 @@ fn documented_commands_print_the_documented_output() {
         ("docs/concepts/failures-and-durability.md", 1),
         ("docs/build/keyspaces.md", 4),
         ("docs/build/choosing-a-type.md", 12),
-        ("docs/build/change-streams.md", 11),
+        ("docs/build/change-streams.md", 6),
+        ("docs/build/consumers.md", 5),
         ("docs/operate/deploy.md", 2),
         ("docs/operate/certificates.md", 4),
         ("docs/operate/topology.md", 7),
@@ -806,11 +807,16 @@ fn a_secure_demo_prints_the_credentials_to_use() {
     ]);
     assert!(with_context(&["status"]).contains("ap-northeast-1"));
 
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/security.md");
-    let (page, folder) = (
-        fs::read_to_string(page).unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate");
+    let pages = [
+        "security.md",
+        "residency.md",
+        "encryption.md",
+        "erasure.md",
+        "audit-log.md",
+    ];
+    let read = |name| fs::read_to_string(manual.join(name)).unwrap();
+    let (page, folder) = (pages.map(read).concat(), tempfile::tempdir().unwrap());
     let rules = page
         .split("```")
         .find_map(|it| it.strip_prefix("toml\n# access.toml"));

@@ -2,7 +2,7 @@
 //!
 //! Each operation becomes two maps, its invocation and its completion, in time order. As Jepsen requires, the attempts
 //! of a request are merged into one operation, and a process gets a new number after an operation with an unknown
-//! outcome. `docs/internals/history-format.md` describes the maps.
+//! outcome. `jepsen-like/history-format.md` describes the maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
 //! Well-formedness: the history follows the format rules that the other checkers assume (own definition,
-//! `docs/internals/history-format.md`).
+//! `jepsen-like/history-format.md`).
 //!
 //! A malformed history is a bug in the workload or the recorder, not in the database. The verdict is therefore unknown
 //! instead of a violation, which still fails the run.

@@ -56,7 +56,7 @@ keyspaces of the cluster, and is the same on all nodes. This page lists every se
 are rejected.
 
 `hansa config init` writes a commented example of each file, and `hansa config check` validates them. For a guide with
-complete examples, see [Configuration](../operate/configuration.md).
+complete examples, see [Deploy a cluster](../operate/deploy.md).
 
 ## node.toml
 

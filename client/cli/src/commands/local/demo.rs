@@ -134,7 +134,7 @@ pub(crate) struct DemoArgs {
     #[arg(long, conflicts_with = "bench_strong")]
     pub(crate) smoke: bool,
     /// Record every operation of --smoke and its result in this file as JSON lines (see
-    /// docs/internals/history-format.md)
+    /// jepsen-like/history-format.md)
     #[arg(long, value_name = "FILE", requires = "smoke")]
     pub(crate) history: Option<PathBuf>,
     /// Enable TLS, access control and encryption at rest, and add a region-restricted keyspace and

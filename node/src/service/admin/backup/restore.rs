@@ -1,7 +1,7 @@
 //! The node's side of `hansa-sink restore` and `hansa-sink undo`.
 //!
 //! The command computes the past states of rows from its archive, and sends them here. A [`Restorer`] turns each state into a
-//! change that can be merged any number of times. See `docs/operate/point-in-time.md`. The tests are in `sink/tests/sink/restore.rs`.
+//! change that can be merged any number of times. See `docs/operate/backup.md`. The tests are in `sink/tests/sink/restore.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

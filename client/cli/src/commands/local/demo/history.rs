@@ -1,4 +1,4 @@
-//! Records the test history of a smoke test as JSON lines, in the format of `docs/internals/history-format.md`.
+//! Records the test history of a smoke test as JSON lines, in the format of `jepsen-like/history-format.md`.
 //!
 //! The test harness defines the same format as Rust types. This binary does not depend on the harness, so it defines
 //! the fields again. A test compares them with that page.
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn every_field_and_operation_is_documented() {
-        let page = include_str!("../../../../../../docs/internals/history-format.md");
+        let page = include_str!("../../../../../../jepsen-like/history-format.md");
         let text = || Some("x".to_owned());
         let line = Line {
             session: text(),
