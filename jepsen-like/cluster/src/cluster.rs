@@ -45,50 +45,50 @@ use copies::Copies;
 use files::Files;
 use process::{Launch, Process, Termination};
 
-/// How long a node may take to stop by itself; longer than it gives its own open requests.
+/// How long a node may take to shut down. This exceeds the time for which the node waits for its open requests.
 const STOP_WITHIN: Duration = Duration::from_secs(12);
 
-/// What lets a node stand for the next version.
+/// The environment variable that makes a node act as the next version.
 const NEXT_VERSION: &str = "HANSA_NEXT_VERSION";
 
 /// The exit code of a node that found its data damaged and does not serve it.
 const REFUSES_DATA: i32 = 3;
 
-/// One node: its process, if it runs, and what is done to it.
+/// A node's process, if it is running, and the faults that affect the node.
 #[derive(Default)]
 struct Node {
     process: Option<Process>,
     paused: bool,
-    /// What it gets of a processor, percent; `None` for all it wants.
+    /// The node's CPU share in percent, or `None` for no limit.
     share: Option<u8>,
-    /// Whether its data was changed behind its back: it may have lost what it had synced.
+    /// Whether a fault changed the node's data, so that synced writes may be lost.
     harmed: bool,
-    /// Whether it was already told to set damaged data aside.
+    /// Whether the node was already restarted with the option to set damaged data aside.
     rebuilt: bool,
     /// Whether its disk is faulty now.
     faulty: bool,
-    /// Whether its disk was faulty at any time since it was started: it may not be able to make everything durable.
+    /// Whether the disk was faulty at any time since startup, so that the node may be unable to make everything durable.
     doubted: bool,
-    /// Whether syncs were made to fail since it was started: it may take nothing more until it is started again.
+    /// Whether a sync failure was injected since startup, so that the node may reject writes until it restarts.
     unsynced: bool,
-    /// Whether its disk was faulty when it was started: it may not be able to begin.
+    /// Whether the disk was faulty at startup, so that the node may fail to start.
     ill: bool,
-    /// Whether it could not begin for that reason, and is started again when the disk is mended.
+    /// Whether the node failed to start on a faulty disk. It is restarted when the disk is healthy again.
     waits: bool,
-    /// Whether it runs the next version from its next start on.
+    /// Whether the node runs the next version after its next restart.
     next: bool,
-    /// How much of its log was searched for panics, bytes.
+    /// The number of log bytes that have been searched for panics.
     searched: u64,
 }
 
 impl Node {
-    /// Whether there is a process and something else is to be done to it than before.
+    /// Returns whether the node has a process whose state these settings would change.
     fn differs(&self, paused: bool, share: Option<u8>) -> Effect {
         let differs = (self.paused, self.share) != (paused, share);
         Effect::if_changed(self.process.is_some() && differs)
     }
 
-    /// Lets the process run as wanted: standing, throttled, or free.
+    /// Pauses, throttles or resumes the process to match the node's settings.
     async fn apply(&mut self) -> Result<(), Refused> {
         let Some(process) = &mut self.process else {
             return Ok(());
@@ -111,13 +111,14 @@ pub struct Cluster {
     clocks: Option<Clocks>,
     copies: Copies,
     nodes: Vec<Node>,
-    /// Whether nodes are started as ones that join.
+    /// Whether nodes start in join mode.
     joins: bool,
     deaths: Vec<String>,
     random: Random,
-    /// One for each node, or none. Behind the nodes, so that the processes are gone when these are unmounted.
+    /// One disk per node, or empty. Declared after the nodes, so that the processes are dropped before the disks are
+    /// unmounted.
     disks: Vec<Disk>,
-    /// Last, so that all is gone when a temporary directory is.
+    /// Declared last, so that a temporary directory is removed after everything that uses it.
     files: Files,
 }
 
@@ -125,8 +126,8 @@ impl Cluster {
     /// Starts links and nodes. Does not wait until the nodes are ready.
     ///
     /// # Errors
-    /// When the specification is out of bounds, there is no binary, a directory or a port can not be had, or a
-    /// process can not be started.
+    /// Fails if the specification is invalid, the binary is missing, a directory or port is unavailable, or a process cannot
+    /// be started.
     pub async fn start(spec: Spec) -> Result<Cluster> {
         Cluster::start_with(spec, None).await
     }
@@ -164,7 +165,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What it was made from.
+    /// Returns the cluster's specification.
     #[must_use]
     pub fn spec(&self) -> &Spec {
         &self.spec
@@ -176,7 +177,7 @@ impl Cluster {
         self.spec.layout
     }
 
-    /// Where a node listens.
+    /// Returns the addresses on which a node listens.
     ///
     /// # Panics
     /// When there is no such node.
@@ -185,7 +186,7 @@ impl Cluster {
         self.ports.of(node)
     }
 
-    /// What a client shows; `None` where nodes have no certificates.
+    /// Returns the client's certificates, or `None` if the cluster does not use TLS.
     #[must_use]
     pub fn certs(&self) -> Option<Certs> {
         let folder = self.files.certs();
@@ -202,20 +203,20 @@ impl Cluster {
         data::contains(&self.files.data(&self.spec.node_name(node)), text)
     }
 
-    /// Where a node answers clients.
+    /// Returns the URL of a node's client port.
     #[must_use]
     pub fn url(&self, node: NodeIndex) -> String {
         let scheme = if self.spec.secure { "https" } else { "http" };
         format!("{scheme}://{}", self.addresses(node).client)
     }
 
-    /// The process id of a node that runs; of one that just ended by itself, too.
+    /// Returns the process ID of a node that is running or has only just exited.
     #[must_use]
     pub fn process_id(&self, node: NodeIndex) -> Option<u32> {
         self.nodes.get(node)?.process.as_ref().map(Process::id)
     }
 
-    /// Those of all nodes.
+    /// Returns the process IDs of all nodes.
     #[must_use]
     pub fn process_ids(&self) -> Vec<u32> {
         (0..self.nodes.len())
@@ -230,7 +231,7 @@ impl Cluster {
         node.is_some_and(|node| node.process.is_some() && !node.paused)
     }
 
-    /// The nodes whose data was changed behind their backs, so that they may be ones that lost data.
+    /// Returns the nodes whose data was changed by a fault, and which may therefore have lost data.
     #[must_use]
     pub fn harmed(&self) -> BTreeSet<NodeIndex> {
         let nodes = self.nodes.iter().enumerate();
@@ -238,7 +239,7 @@ impl Cluster {
         harmed.map(|(index, _)| index).collect()
     }
 
-    /// The size of a node's data directory, bytes that the file system gave to it.
+    /// Returns the disk space allocated to a node's data directory, in bytes.
     #[must_use]
     pub fn data_bytes(&self, node: NodeIndex) -> u64 {
         data::bytes(&self.files.data(&self.spec.node_name(node)))
@@ -250,10 +251,10 @@ impl Cluster {
         self.files.log_end(&self.spec.node_name(node))
     }
 
-    /// Carries an action out. Returns whether it changed anything.
+    /// Executes an action and returns whether it changed anything.
     ///
     /// # Errors
-    /// [`Refused::NotHere`] for what this cluster has no means for, [`Refused::Failed`] for what went wrong.
+    /// Returns [`Refused::NotHere`] if this cluster does not support the action, and [`Refused::Failed`] if the action fails.
     pub async fn act(&mut self, action: Action) -> Result<Effect, Refused> {
         if let Some(node) = subject(action).filter(|node| *node >= self.nodes.len()) {
             return Err(Refused::Failed(format!("there is no node {node}")));
@@ -283,18 +284,18 @@ impl Cluster {
         }
     }
 
-    /// The text of the topology with which it began.
+    /// Returns the text of the initial topology file.
     pub fn topology_file(&self) -> Result<String, Refused> {
         let path = self.files.path().join("topology.toml");
         std::fs::read_to_string(path).map_err(|error| failed(error.into()))
     }
 
-    /// The cluster has a configuration: nodes that start without data wait to be told it.
+    /// Marks the cluster as configured. From now on, a node that starts without data waits to receive the configuration.
     pub fn join_from_now_on(&mut self) {
         self.joins = true;
     }
 
-    /// Gives a node that has left the cluster an empty disk. That harms nobody.
+    /// Gives an empty disk to a node that has left the cluster. This does not count as data loss.
     pub async fn begin_anew(&mut self, node: NodeIndex) -> Result<(), Refused> {
         let was_running = self.kill(node).await? == Effect::Changed;
         self.change_data(node, Data::Wipe)?;
@@ -308,13 +309,13 @@ impl Cluster {
     /// Ends all faults and starts every node that does not run.
     ///
     /// # Errors
-    /// When a process can not be started or signalled.
+    /// When a process cannot be started or signalled.
     pub async fn heal(&mut self) -> Result<()> {
         self.network.heal()?;
         self.look()?;
         for node in 0..self.nodes.len() {
             if self.copies.end(node).await {
-                // The others follow the newer start, which was the copy's, and hear this process no more.
+                // The other nodes follow the clone, which started later, and now ignore the original process.
                 self.kill(node).await?;
             }
             if self.clocks.is_some() {
@@ -334,12 +335,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notices processes that ended by themselves. One that refuses data which was changed behind its back is started
-    /// again with the order to set that data aside, as an operator would; one that was started on a faulty disk and
-    /// refuses it waits until the disk is mended. Every other end is a death.
+    /// Handles processes that exited unexpectedly. A node that rejects data damaged by a fault is restarted with the option to
+    /// set the data aside, as an operator would do. A node that failed to start on a faulty disk waits until the disk is
+    /// healthy. Every other exit is recorded as a death.
     ///
     /// # Errors
-    /// When the process can not be started again.
+    /// When the process cannot be started again.
     pub fn look(&mut self) -> Result<(), Refused> {
         for node in 0..self.nodes.len() {
             let slot = &mut self.nodes[node];
@@ -368,7 +369,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What [`Target::deaths`](crate::target::Target::deaths) says.
+    /// Implements [`Target::deaths`](crate::target::Target::deaths).
     pub fn deaths(&mut self) -> Vec<String> {
         if let Err(refused) = self.look() {
             self.deaths.push(refused.to_string());
@@ -377,8 +378,8 @@ impl Cluster {
         std::mem::take(&mut self.deaths)
     }
 
-    /// A thread that panicked is a fault of the program, also where the process goes on. Engines may do so on a disk
-    /// that was tampered with: that is what they are guarded for.
+    /// Reports a panicked thread as a bug, even if the process keeps running. Nodes with a damaged disk are exempt, because
+    /// storage engines may panic on such a disk and the node guards against that.
     fn look_for_panics(&mut self) {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let name = self.spec.node_name(index);
@@ -390,8 +391,8 @@ impl Cluster {
         }
     }
 
-    /// Ends everything: SIGTERM, and SIGKILL for those that are not gone within 12 s. When it returns no process is
-    /// left. Says which ended by themselves before, and which did not end with code 0 in time; nothing when all is well.
+    /// Stops all processes with SIGTERM, and with SIGKILL after 12 s. Returns a message for each node that exited earlier, or
+    /// did not exit with code 0 in time. No process remains afterward.
     pub async fn stop(mut self) -> Vec<String> {
         let mut wrong = self.deaths();
         for node in 0..self.nodes.len() {
@@ -412,8 +413,8 @@ impl Cluster {
         wrong
     }
 
-    /// What is wrong with how a node ended that was told to by SIGTERM; its documented exit code is 0 then. Whose data
-    /// or disk was tampered with may also refuse it.
+    /// Describes an incorrect exit after SIGTERM. The documented exit code is 0, but a node whose data or disk was damaged may
+    /// also exit with the code for damaged data.
     fn misbehaved(&self, node: NodeIndex, ended: Termination) -> Option<String> {
         let slot = &self.nodes[node];
         let how = match ended {
@@ -473,7 +474,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What tells a process which rule to break.
+    /// Returns the environment variable that enables the mutant.
     fn mutant(&self) -> Option<(&'static str, OsString)> {
         let mutant = self.spec.mutant.as_ref();
         mutant.map(|name| ("HANSA_MUTANT", OsString::from(name)))
@@ -490,7 +491,7 @@ impl Cluster {
         Ok(Effect::if_changed(before != next))
     }
 
-    /// The disk whose power goes with a kill.
+    /// Returns the node's disk if a kill also cuts its power.
     fn cut_with_kills(&self, node: NodeIndex) -> Option<&Disk> {
         let disk = self.disks.get(node);
         disk.filter(|_| self.spec.kills_cut_power)
@@ -535,8 +536,8 @@ impl Cluster {
         let goes_on = std::mem::take(&mut self.nodes[node].paused);
         let starts = self.nodes[node].process.is_none();
         if starts {
-            // Two processes of one node with one start number is what nobody could tell apart, so the operator who
-            // starts a node again has ended its copy.
+            // Two processes of one node with the same start number would be indistinguishable, so the clone must stop before
+            // the node restarts.
             self.copies.end(node).await;
             if let Some(disk) = self.cut_with_kills(node) {
                 disk.act_data(Data::DropUnsynced)?;
@@ -583,8 +584,8 @@ impl Cluster {
         Ok(Effect::Changed)
     }
 
-    /// Notes whether a node's disk is faulty from now on. What could not begin on a faulty one is started when it is
-    /// mended, as an operator would.
+    /// Records whether a node's disk is faulty. A node that failed to start on the faulty disk is restarted when the disk is
+    /// healthy, as an operator would do.
     fn disk_is(&mut self, node: NodeIndex, faulty: bool) -> Result<(), Refused> {
         let slot = &mut self.nodes[node];
         slot.faulty = faulty;
@@ -623,7 +624,7 @@ impl Cluster {
         Ok(Effect::if_changed(changed))
     }
 
-    /// Changes data that lies in plain files.
+    /// Injects a data fault into a node that has no emulated disk.
     fn change_files(&mut self, name: &str, change: Data) -> Result<(), Refused> {
         let (folder, kept) = (self.files.data(name), self.files.kept(name));
         let changed = match change {
@@ -637,12 +638,12 @@ impl Cluster {
         changed.map_err(failed)
     }
 
-    /// A second process with the same name, on a copy of the data, beside the first one, for 3 s. The first one is
-    /// started again by the next [`Cluster::heal`], or by whoever ends it before.
+    /// Runs a second process with the same name on a copy of the data for 3 s, alongside the original. The original is
+    /// restarted by the next [`Cluster::heal`], unless another action stops it first.
     async fn clone_node(&mut self, node: NodeIndex) -> Result<Effect, Refused> {
         let name = self.spec.node_name(node);
         let was_paused = self.nodes[node].paused;
-        // The copy of a node that goes on writing would be torn, and not what a copied disk image is.
+        // Pause the node: a copy taken during writes would be torn, unlike a disk image.
         self.set(node, |node| node.paused = true).await?;
         let copied = self.files.write_copy(&self.spec, node, &self.network);
         self.set(node, |node| node.paused = was_paused).await?;
@@ -662,7 +663,7 @@ impl Cluster {
     }
 }
 
-/// The node that an action is about.
+/// Returns the node that an action targets.
 fn subject(action: Action) -> Option<NodeIndex> {
     match action {
         Action::HealWires | Action::RenewCerts => None,
@@ -683,7 +684,7 @@ fn subject(action: Action) -> Option<NodeIndex> {
     }
 }
 
-/// The network that a specification asks for, and where its nodes listen.
+/// Starts the specified network and returns it with the nodes' ports.
 async fn start_network(spec: &Spec) -> Result<(Network, Ports)> {
     let layout = spec.layout;
     let round_trip = |a, b| spec.round_trip(layout.region_of(a), layout.region_of(b));
@@ -695,12 +696,12 @@ async fn start_network(spec: &Spec) -> Result<(Network, Ports)> {
     Ok((Network::proxies(&peers, round_trip).await?, ports))
 }
 
-/// The disks of all nodes, mounted where their data goes; none unless they are asked for.
+/// Mounts an emulated disk on each node's data directory, if the specification enables disks.
 fn disks(spec: &Spec, files: &Files) -> Result<Vec<Disk>, Refused> {
     let nodes = 0..if spec.disks { spec.layout.nodes() } else { 0 };
     let mount = |node| {
         let name = spec.node_name(node);
-        // Two nodes are not to lose the same part of what they write at the same time.
+        // Use different seeds, so that two nodes do not lose the same part of their concurrent writes.
         let seed = spec.seed.wrapping_add(node as u64);
         let settings = disk::Settings {
             entries: match spec.strict_names {

@@ -82,26 +82,26 @@ use server::Server;
 use state::{SharedState, State};
 use tree::{Owner, Tree};
 
-/// When the name of a file that was synced is durable.
+/// When the name of a synced file becomes durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Entries {
-    /// With the file, as on ext4.
+    /// When the file is synced, as on ext4.
     #[default]
     WithFile,
     /// When the directory is synced, which is all that POSIX promises.
     WithDirectory,
 }
 
-/// How a disk is to be.
+/// The settings of a disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
     /// When names are durable.
     pub entries: Entries,
-    /// Whether its syncs do nothing and say they did. To see a check fail.
+    /// Whether syncs report success without doing anything. Tests use this to verify that a check can fail.
     pub lying: bool,
 }
 
-/// What a disk did.
+/// The statistics of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Writes.
@@ -110,14 +110,14 @@ pub struct Counters {
     pub bytes: u64,
     /// Syncs of files and directories that succeeded.
     pub syncs: u64,
-    /// Bytes that the last power cut took away, in whole pages.
+    /// The bytes lost in the last power cut, counted in whole pages.
     pub lost: u64,
     /// Whether the last power cut tore a write.
     pub torn: bool,
 }
 
-/// A mounted disk, for processes of this user only. Unmounted when dropped; when this process is killed the mount stays,
-/// and everything there fails with ENOTCONN until somebody runs `umount`.
+/// A mounted disk, which only this user's processes can access. Dropping it unmounts it. If this process is killed, the mount
+/// remains and every access fails with ENOTCONN until `umount` is run.
 pub struct Disk {
     shared: SharedState,
     backing: PathBuf,
@@ -126,12 +126,12 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts an empty disk at `at`. `backing` is where its bytes are: an empty directory, or one to be made; it is
-    /// left for the caller to remove. What is drawn by chance is drawn from `seed`.
+    /// Mounts an empty disk at `at`. The data is stored in `backing`, an empty or new directory that the caller must remove
+    /// afterward. `seed` determines all random choices.
     ///
     /// # Errors
-    /// [`Refused::NotHere`] when this machine does not let us mount, [`Refused::Failed`] when a directory is not
-    /// empty or can not be used.
+    /// Returns [`Refused::NotHere`] if this machine does not permit the mount, and [`Refused::Failed`] if a directory is not
+    /// empty or cannot be used.
     pub fn mount(backing: &Path, at: &Path, seed: u64) -> Result<Disk, Refused> {
         Disk::mount_with(backing, at, seed, Settings::default())
     }
@@ -184,31 +184,31 @@ impl Disk {
         })
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.at
     }
 
-    /// What it did so far.
+    /// Returns the statistics so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.shared.lock().counters
     }
 
-    /// Brings a fault about. Faults add up; [`nemesis::Disk::Healthy`] ends all.
+    /// Injects a fault. Faults accumulate until [`nemesis::Disk::Healthy`] ends them all.
     pub fn act_disk(&self, disk: nemesis::Disk) {
         self.shared.lock().act_disk(disk);
     }
 
-    /// What is written to files whose names end so, and not synced yet, never reaches the disk; and who wrote it was told, as if
-    /// another thread of his had synced the same open file. Whether there was anything.
+    /// Fails the write-back of unsynced data in files whose names end with `names`. The writer's handle counts as having seen
+    /// the error, as if another thread had synced the same open file. Returns whether any data was affected.
     pub fn fail_write_back_of(&self, names: &str) -> bool {
         self.shared.lock().fail_write_back_of(names)
     }
 
-    /// The power goes: from now on every request fails with EIO, also the slow syncs that are under way, until
-    /// [`Disk::act_data`] says what is left. A process that is only killed gets its last sync done by the kernel.
+    /// Cuts the power. Every request, including slow syncs in progress, fails with EIO until [`Disk::act_data`] decides which
+    /// data survives. In contrast, the kernel completes the last sync of a process that is only killed.
     pub fn power_off(&self) {
         self.shared.lock().power_off();
     }
@@ -223,11 +223,11 @@ impl Disk {
         is_unsynced
     }
 
-    /// Changes the data of a node that does not run. Returns what was done, in words.
+    /// Injects a fault into the data of a stopped node, and returns a description of the change.
     ///
     /// # Errors
-    /// [`Refused::NotHere`] when there is no data that could be changed so, [`Refused::Failed`] when the backing file
-    /// system fails.
+    /// Returns [`Refused::NotHere`] if the disk has no data that this fault can affect, and [`Refused::Failed`] if the backing
+    /// file system fails.
     pub fn act_data(&self, data: nemesis::Data) -> Result<String, Refused> {
         let done = self.shared.lock().act_data(data, &self.backing);
         match done {
@@ -239,7 +239,7 @@ impl Disk {
         }
     }
 
-    /// Unmounts. When something is still open there, it is gone from sight at once and served until it is closed.
+    /// Unmounts the disk. If files are still open, the mount is detached immediately and served until they are closed.
     fn unmount(&mut self) {
         let Some(session) = self.session.take() else {
             return;
@@ -270,10 +270,10 @@ impl fmt::Debug for Disk {
     }
 }
 
-/// Whether this machine lets us mount a disk: tries it, once in the life of this process.
+/// Checks whether this machine permits mounting a disk. The trial mount runs once per process.
 ///
 /// # Errors
-/// Why not, in words.
+/// Returns the reason why mounting is not possible.
 pub fn possible() -> Result<(), String> {
     static TRIED: OnceLock<Result<(), String>> = OnceLock::new();
     TRIED.get_or_init(try_one).clone()

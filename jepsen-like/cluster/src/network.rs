@@ -30,10 +30,10 @@ use hosts::Wan;
 use ports::Ports;
 use proxies::Proxies;
 
-/// The delay without faults from each node to each other one.
+/// The fault-free delay for each ordered pair of nodes.
 type Delays = BTreeMap<(NodeIndex, NodeIndex), Duration>;
 
-/// A running network. Dropping it ends it.
+/// A running network. Dropping it stops it.
 pub struct Network {
     delays: Delays,
     wires: Wiring,
@@ -59,7 +59,8 @@ impl Network {
         Ok(Network::new(delays, Carrier::Proxies(proxies)))
     }
 
-    /// Starts a host for every node, and says where the nodes have to listen. Blocks some ten milliseconds a node.
+    /// Starts a host for every node, and returns the addresses on which the nodes must listen. Blocks for tens of milliseconds per
+    /// node.
     ///
     /// # Errors
     /// [`Refused::NotHere`] when this machine does not permit it.
@@ -84,7 +85,7 @@ impl Network {
         }
     }
 
-    /// Where a node dials another one; `None` for the address at which that one listens.
+    /// Returns the address at which one node dials another, or `None` if it dials the peer's listen address.
     #[must_use]
     pub fn dial(&self, from: NodeIndex, to: NodeIndex) -> Option<SocketAddr> {
         match &self.carrier {
@@ -93,7 +94,7 @@ impl Network {
         }
     }
 
-    /// Where a second process of a node may listen.
+    /// Reserves ports for a clone of a node.
     ///
     /// # Errors
     /// When the system has no port left.
@@ -104,7 +105,7 @@ impl Network {
         }
     }
 
-    /// A command that runs a program where a node lives.
+    /// Returns a command that runs a program on a node's host.
     #[must_use]
     pub fn command(&self, node: NodeIndex, program: &Path) -> Command {
         match &self.carrier {
@@ -113,10 +114,11 @@ impl Network {
         }
     }
 
-    /// Changes what becomes of what one node sends another one. From a node to itself there is no wire: nothing happens then.
+    /// Sets the state of the direction from one node to another. Does nothing if both are the same node.
     ///
     /// # Errors
-    /// [`Refused::NotHere`] for what the carrier can not do; [`Refused::Failed`] when there is no such node, or the carrier has ended.
+    /// Returns [`Refused::NotHere`] if the carrier does not support the fault, and [`Refused::Failed`] if a node does not exist or the
+    /// carrier has stopped.
     pub fn set(&mut self, from: NodeIndex, to: NodeIndex, wire: Wire) -> Result<Effect, Refused> {
         if from == to {
             return Ok(Effect::Nothing);
@@ -130,7 +132,7 @@ impl Network {
     /// Opens every direction.
     ///
     /// # Errors
-    /// [`Refused::Failed`] when the carrier has ended, also where all were open.
+    /// Returns [`Refused::Failed`] if the carrier has stopped, even if all directions were open.
     pub fn heal(&mut self) -> Result<Effect, Refused> {
         for (&(from, to), &delay) in &self.delays {
             self.carry(from, to, WireState::delayed(delay))?;
@@ -153,7 +155,7 @@ impl Network {
         }
     }
 
-    /// Ends the network, after the processes. Says what could not be removed; nothing when all is well.
+    /// Stops the network. Stop the processes first. Returns an error message if cleanup failed.
     pub async fn stop(self) -> Option<String> {
         let stopped = match self.carrier {
             Carrier::Proxies(proxies) => {

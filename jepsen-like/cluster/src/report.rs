@@ -46,20 +46,20 @@ pub mod words;
 /// The name of the report in the folder of a run.
 pub const FILE: &str = "report.html";
 
-/// A time in which a level did nothing in a region, although it had to.
+/// A period in which a region completed no operation at a level that was required to be available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The number of the round.
     pub round: u32,
-    /// The level whose operations were not done.
+    /// The level that was unavailable.
     pub level: Level,
-    /// Where; as in histories.
+    /// The region, as named in histories.
     pub region: String,
-    /// When the last operation before it was done, nanoseconds since the round began.
+    /// When the last operation before the gap completed, in nanoseconds since the round began.
     pub begin_ns: u64,
-    /// When the next one was done; not before `begin_ns`.
+    /// When the next operation completed. Never before `begin_ns`.
     pub end_ns: u64,
-    /// What was in force, in words: `isolated`, `majority`, or the kinds of fault.
+    /// The conditions during the gap: `isolated`, `majority`, or the kinds of fault.
     pub during: String,
 }
 
@@ -69,10 +69,10 @@ impl Gap {
     }
 }
 
-/// Gives the history of a round.
+/// Loads the history of a round.
 pub type Histories<'a> = dyn Fn(&Round) -> anyhow::Result<History> + 'a;
 
-/// The histories that a run left in a folder.
+/// Returns a loader for the histories in a run's output directory.
 pub fn in_folder(folder: &Path) -> impl Fn(&Round) -> anyhow::Result<History> + '_ {
     move |round| {
         let path = folder.join(round.history_name());
@@ -85,10 +85,10 @@ pub fn in_folder(folder: &Path) -> impl Fn(&Round) -> anyhow::Result<History> + 
 /// Writes the report of a run. `replay` is the command that repeats it. Links in it lead to `verdict.json` and to the
 /// histories in the folder of `path`.
 ///
-/// A history that can not be had is named in the report, which then lacks the figures of that round.
+/// If a history cannot be loaded, the report says so and omits that round's figures.
 ///
 /// # Errors
-/// When `path` can not be written.
+/// When `path` cannot be written.
 pub fn write(
     outcome: &Outcome,
     replay: &str,

@@ -56,55 +56,55 @@ use outcome::Finding;
 use pace::Pace;
 use strikes::InjectedFaults;
 
-/// Rounds on one cluster before a fresh one takes over.
+/// The number of rounds after which the cluster is replaced.
 const ROUNDS_PER_CLUSTER: u32 = 6;
-/// How long a fresh cluster may take until it is ready.
+/// How long a new cluster may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// What to run.
+/// The options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Everything that varies is drawn from it.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// The workloads of which each round has one.
+    /// The workloads to choose from. Each round uses one.
     pub workloads: Vec<Workload>,
-    /// The levels of which each round has one.
+    /// The consistency levels to choose from. Each round uses one entry.
     pub levels: Vec<Levels>,
-    /// The kinds of fault of which each round has one or several.
+    /// The kinds of fault to choose from. Each round uses one or more.
     pub nemeses: Vec<Nemesis>,
-    /// The whole run; a round that has begun is finished.
+    /// The total duration. A round in progress always finishes.
     pub time: Duration,
-    /// The load of one round, at most.
+    /// The maximum duration of a round's load.
     pub round: Duration,
-    /// Rounds that are wanted within the time: loads are made shorter for it, to a quarter at most. 0 for any number.
+    /// The number of rounds to fit into `time`, or 0 for no target. Loads are shortened to as little as a quarter to fit.
     pub rounds: u32,
-    /// Clients that ask each node at the beginning of a round.
+    /// The number of clients that start at each node.
     pub clients_per_node: usize,
-    /// Longest pause of a client between two operations.
+    /// The maximum pause between two operations of a client.
     pub think: Duration,
-    /// An operation is given up after this.
+    /// The timeout of an operation.
     pub deadline: Duration,
-    /// How long after healing everything must be quiet and equal.
+    /// How long after healing the replicas may take to become idle and converge.
     pub settle_within: Duration,
-    /// Where histories and the verdict go.
+    /// The output directory for the histories and the verdict.
     pub folder: PathBuf,
-    /// What all keys begin with: something new for each run on a cluster that lives on.
+    /// The prefix of all keys. Runs that share a cluster need different prefixes.
     pub prefix: String,
-    /// Histories of clean rounds that are kept, the newest ones; those of other rounds all are.
+    /// The number of recent histories of clean rounds to keep. Histories of failed rounds are always kept.
     pub keep: usize,
-    /// What was asked for on the command line, by option: written into the verdict, and the same when it is taken up.
+    /// The command-line options by name. They are stored in the verdict, and must match when the run is resumed.
     pub asked: BTreeMap<String, String>,
-    /// What an earlier run in this folder, of the same seed and options, has done: it is taken up there.
+    /// The outcome of the interrupted run to resume, which has the same directory, seed and options.
     pub done: Option<Outcome>,
 }
 
-/// Runs rounds until the time is over. `start` starts a fresh cluster for the rounds of these kinds of fault.
+/// Runs rounds until the time is up. `start` starts a new cluster that supports the given kinds of fault.
 ///
 /// Histories are written as `history-NNNN.jsonl`, the verdict so far as `verdict.json`, as each round ends.
 ///
 /// # Errors
-/// When the run to take up had other options, the first cluster can not be started or a file not be written. A later
-/// cluster that can not be started is a round that is not clean, and the last one. What a round finds wrong is in the outcome.
+/// Fails if the resumed run had different options, the first cluster cannot be started, or a file cannot be written. If a
+/// later cluster cannot be started, the run ends with a failed round. Failed checks are reported in the outcome.
 pub async fn run<T: Target>(
     options: &Options,
     mut start: impl AsyncFnMut(&[Nemesis]) -> anyhow::Result<T>,
@@ -125,10 +125,10 @@ pub async fn run<T: Target>(
         let kinds: Vec<Nemesis> = cells.iter().flat_map(|cell| cell.nemeses.clone()).collect();
         let mut target = match ready(start(&kinds).await).await {
             Ok(target) => target,
-            // Where not even the first one starts, nothing was tried.
+            // If the first cluster does not start, nothing was tested.
             Err(error) if course.played == 0 => return Err(error),
             Err(error) => {
-                // There always is an upcoming one.
+                // `cells` is never empty.
                 course.took(course.unplayed(&cells[0], &error), &mut told)?;
                 break;
             }
@@ -149,7 +149,7 @@ pub async fn run<T: Target>(
             let spent = !round.is_clean() || cell.destroys();
             if spent || cells.peek().is_none() || !course.goes_on() {
                 course.outcome.probes(target.probes().await);
-                // The last round of a cluster answers for how its processes end.
+                // Shutdown errors count against the cluster's last round.
                 round.ended(target.stop().await);
                 course.took(round, &mut told)?;
                 break;
@@ -161,7 +161,7 @@ pub async fn run<T: Target>(
     Ok(course.outcome)
 }
 
-/// A cluster that was started, when it is ready; none of its processes is left when it does not get so.
+/// Waits until a new cluster is ready. Stops its processes if it does not become ready.
 async fn ready<T: Target>(started: anyhow::Result<T>) -> anyhow::Result<T> {
     let mut target = started?;
     let Err(missing) = target.settle(READY_WITHIN).await else {
@@ -175,14 +175,14 @@ async fn ready<T: Target>(started: anyhow::Result<T>) -> anyhow::Result<T> {
     anyhow::bail!("the cluster is not ready after {READY_WITHIN:?}: {missing}{ends}")
 }
 
-/// A run so far.
+/// The state of a run in progress.
 struct RunState<'a> {
     options: &'a Options,
     begun: Instant,
     pace: Pace,
-    /// Rounds that this run itself has played.
+    /// The number of rounds played since the run started or resumed.
     played: u32,
-    /// What earlier runs that it takes up have taken, seconds.
+    /// The seconds spent before the run was resumed.
     before: f64,
     outcome: Outcome,
 }
@@ -210,9 +210,9 @@ impl RunState<'_> {
         self.outcome.rounds.len() as u32
     }
 
-    /// A round whose cluster did not start.
+    /// Returns the failed round for a cluster that did not start.
     fn unplayed(&self, cell: &Cell, error: &anyhow::Error) -> Round {
-        // Its own layout nobody knows: that of the round before, without which there is no such round.
+        // The actual layout is unknown, so use the layout of the previous round, which always exists.
         let layout = self.outcome.rounds.last().map(|round| round.layout);
         let layout = layout.unwrap_or(Layout {
             regions: 1,
@@ -224,7 +224,7 @@ impl RunState<'_> {
         round
     }
 
-    /// Takes in a round that is over, and writes down what came of the run so far.
+    /// Records a finished round and saves the outcome so far.
     fn took(&mut self, round: Round, told: &mut impl FnMut(&Round)) -> anyhow::Result<()> {
         told(&round);
         self.played += 1;
@@ -236,10 +236,10 @@ impl RunState<'_> {
     }
 }
 
-/// Removes the verdict and the histories of the run in a folder; nothing else of what is there.
+/// Removes a run's verdict and histories from a directory, and keeps all other files.
 ///
 /// # Errors
-/// When the folder can not be read or a file not be removed.
+/// Fails if the directory cannot be read or a file cannot be removed.
 pub fn remove(folder: &Path) -> anyhow::Result<()> {
     let failed = || format!("cannot empty {}", folder.display());
     let Some(outcome) = Outcome::read(folder)? else {
@@ -257,17 +257,17 @@ pub fn remove(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes histories of clean rounds but the newest, so that a long run does not fill the disk.
+/// Removes old histories of clean rounds, so that a long run does not fill the disk.
 fn prune(options: &Options, outcome: &Outcome) {
     let mut clean = outcome.rounds.iter().rev().filter(|round| round.is_clean());
-    // One at most is new each time.
+    // At most one more history expires per call.
     if let Some(old) = clean.nth(options.keep) {
-        // It may have been removed before.
+        // The file may have been removed already.
         let _ = fs::remove_file(options.folder.join(old.history_name()));
     }
 }
 
-/// The generator of a round, whatever rounds came before.
+/// Returns a round's random number generator, which does not depend on earlier rounds.
 fn random_of(seed: u64, round: u32) -> Random {
     Random::new(seed ^ (u64::from(round) << 32) ^ 0x726f_756e_6400)
 }

@@ -14,12 +14,12 @@ use hansa_jepsen_check::workload::Intent;
 pub mod etcd;
 pub mod hansa;
 
-/// The number of the first process that reads final states; those of a run's clients are below it.
+/// The first process number for final reads. The load's clients have lower numbers.
 pub const FINAL_PROCESS: u64 = 1_000_000;
 
-/// A running cluster. The methods that change it are called one after the other.
+/// A running cluster. Its mutating methods are never called concurrently.
 pub trait Target: Send {
-    /// Its clients.
+    /// The client type.
     type Client: TargetClient + 'static;
 
     /// Regions and nodes.
@@ -31,19 +31,20 @@ pub trait Target: Send {
     /// The name of a node, as in histories.
     fn node_name(&self, node: NodeIndex) -> String;
 
-    /// Whether all faults are brought about through [`Target::act`], so that it is known what is cut when.
+    /// Returns whether all faults are injected through [`Target::act`], so that the harness knows the state of every
+    /// link.
     fn brings_faults(&self) -> bool {
         true
     }
 
-    /// A client that asks a node, and no other until it is moved. It has a session of its own.
+    /// Creates a client with its own session. It contacts only this node until it is moved.
     ///
     /// # Errors
-    /// When it can not be made; a node that does not run is no reason.
+    /// Fails if the client cannot be created. The node does not have to be running.
     fn client(&self, process: u64, node: NodeIndex) -> anyhow::Result<Self::Client>;
 
-    /// Carries an action out. Returns when it is in force, and whether it changed anything; a node that was started
-    /// need not be ready.
+    /// Executes an action, waits until it is in effect, and returns whether it changed anything. Does not wait for a
+    /// started node to become ready.
     ///
     /// # Errors
     /// [`Refused`].
@@ -52,52 +53,52 @@ pub trait Target: Send {
     /// Ends all faults and starts every node that does not run. Returns without waiting for readiness.
     ///
     /// # Errors
-    /// When a process can not be started.
+    /// When a process cannot be started.
     fn heal(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 
-    /// Waits until nothing is under way any more: every node up and reaching all others, lag zero, equal digests.
-    /// Returns how long that took.
+    /// Waits until every node is up and connected, replication lag is zero, and all digests are equal. Returns the time
+    /// taken.
     ///
     /// # Errors
-    /// What was still missing after `within`, in words.
+    /// Returns a description of the unmet condition after `within`.
     fn settle(&mut self, within: Duration)
     -> impl Future<Output = Result<Duration, String>> + Send;
 
-    /// The state of these keys in every region, and the digests of every node: `final` and `digest` lines of a
-    /// history. A read that fails is a line too.
+    /// Reads these keys in every region and the digests of every node, as `final` and `digest` history lines. Failed
+    /// reads are also recorded.
     fn finals(
         &mut self,
         keys: &[String],
         clock: RunClock,
     ) -> impl Future<Output = Vec<Record>> + Send;
 
-    /// How often rare paths were taken, over all nodes and all their lives, by name.
+    /// Returns how often each rare code path was reached, summed over all nodes and restarts.
     fn probes(&mut self) -> impl Future<Output = BTreeMap<String, u64>> + Send;
 
-    /// What each running node uses now.
+    /// Returns the current resource use of each running node.
     fn usage(&mut self) -> impl Future<Output = Vec<Usage>> + Send;
 
-    /// Processes that ended although nobody ended them, since the last question; in words. A clean run has none.
+    /// Describes the processes that exited unexpectedly since the last call. A clean run has none.
     fn deaths(&mut self) -> Vec<String>;
 
-    /// Ends everything. When it returns no process is left. Says which processes did not end as they should, in words;
-    /// those that [`Target::deaths`] did not tell of yet are among them. After a clean run there are none.
+    /// Stops all processes and waits for them. Describes each incorrect exit, including any that [`Target::deaths`] has
+    /// not reported yet. A clean run has none.
     fn stop(self) -> impl Future<Output = Vec<String>> + Send;
 }
 
-/// How often a client repeats a write whose outcome is unknown under its request id, permille; else it lets it be. The
-/// simulator's clients do the same.
+/// The probability, in thousandths, that a client retries a write with an unknown outcome under the same request ID.
+/// The simulator's clients do the same.
 pub const REPEAT_PERMILLE: u64 = 700;
 
 /// One logical client of a target: one operation at a time.
 pub trait TargetClient: Send {
-    /// Asks this node from now on; the session comes along by its exported token.
+    /// Sends all further requests to this node. The session moves by its exported token.
     fn move_to(&mut self, node: NodeIndex);
 
-    /// Does what is intended and tells how it went: a whole line of the history but for `run` and `seed`. An
-    /// attempt whose outcome is unknown may be repeated by the target's own client where that is safe; it is one line.
+    /// Executes an operation and returns its history record, complete except for `run` and `seed`. The database's own
+    /// client may retry where that is safe, and all its attempts form one record.
     ///
-    /// Ends within the deadline and a second.
+    /// Returns at most one second after the deadline.
     fn perform(
         &mut self,
         intent: &Intent,
@@ -105,11 +106,11 @@ pub trait TargetClient: Send {
         deadline: Duration,
     ) -> impl Future<Output = Record> + Send;
 
-    /// Repeats the last operation under its request id, at the node that is asked now, when it had one and nobody knows
-    /// what became of it: another line of the history with the same request id. `None` when there is nothing to repeat,
-    /// and of targets without request ids.
+    /// Retries the last operation at the current node, if it had a request ID and an unknown outcome. Returns a new
+    /// history record with the same request ID. Returns `None` if there is nothing to retry or the target has no
+    /// request IDs.
     ///
-    /// Ends within the deadline and a second.
+    /// Returns at most one second after the deadline.
     fn repeat(
         &mut self,
         _clock: RunClock,
@@ -119,7 +120,7 @@ pub trait TargetClient: Send {
     }
 }
 
-/// The one clock of a run's history.
+/// The clock for all timestamps in a run's history.
 #[derive(Clone, Copy, Debug)]
 pub struct RunClock(std::time::Instant);
 
@@ -143,10 +144,10 @@ impl RunClock {
     }
 }
 
-/// What a node uses.
+/// The resource use of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Which.
+    /// The node.
     pub node: NodeIndex,
     /// Resident memory, bytes.
     pub memory: u64,

@@ -12,7 +12,7 @@ use hansa_jepsen_check::nemesis::{Clock, NodeIndex, Refused};
 use super::files::Files;
 use super::spec::Spec;
 
-/// Where Debian puts the library, by machine.
+/// The library's Debian path for each CPU architecture.
 const LIBRARIES: [&str; 2] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
@@ -21,9 +21,9 @@ const LIBRARIES: [&str; 2] = [
 /// The clock of one node.
 struct NodeClock {
     file: PathBuf,
-    /// When its process started: rates count from there.
+    /// The start time of the process, from which the library computes drift.
     started: SystemTime,
-    /// What it shows.
+    /// The current clock setting.
     clock: Clock,
 }
 
@@ -34,10 +34,10 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// True clocks for all nodes.
+    /// Gives all nodes a correct clock.
     ///
     /// # Errors
-    /// [`Refused::NotHere`] where the library is not installed; else when a file can not be written.
+    /// Returns [`Refused::NotHere`] if the library is not installed. Also fails if a file cannot be written.
     pub(super) fn prepare(spec: &Spec, files: &Files) -> Result<Clocks> {
         let library = LIBRARIES.into_iter().find(|path| Path::new(path).is_file());
         let library = library.ok_or_else(|| {
@@ -58,15 +58,15 @@ impl Clocks {
         Ok(clocks)
     }
 
-    /// What a process that starts now needs to be told. Its clock shows what it was last set to.
+    /// Returns the environment for a process that starts now. The process keeps the node's latest clock setting.
     ///
     /// # Errors
-    /// When the file can not be written.
+    /// When the file cannot be written.
     pub(super) fn environment(&mut self, node: NodeIndex) -> Result<Vec<(&'static str, OsString)>> {
         let own = &mut self.nodes[node];
         own.started = SystemTime::now();
         if let clock @ Clock::Rate(_) = own.clock {
-            // What it gathered in its last life is gone, as with a clock that was set at the boot.
+            // A restart discards the accumulated drift, as if the clock were set at boot.
             self.set(node, clock)?;
         }
         let own = &self.nodes[node];
@@ -75,12 +75,12 @@ impl Clocks {
             ("FAKETIME_TIMESTAMP_FILE", own.file.clone().into()),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-            // A frozen clock is told in seconds since 1970 and not in some local time.
+            // A frozen clock is given in Unix seconds instead of local time.
             ("FAKETIME_FMT", "%s".into()),
         ])
     }
 
-    /// A node's process has begun: from now on the library counts.
+    /// Records that a node's process has started. The library computes drift from this time.
     pub(super) fn began(&mut self, node: NodeIndex) {
         self.nodes[node].started = SystemTime::now();
     }
@@ -88,28 +88,29 @@ impl Clocks {
     /// Sets a node's clock; its process need not run.
     ///
     /// # Errors
-    /// When the file can not be written.
+    /// When the file cannot be written.
     pub(super) fn set(&mut self, node: NodeIndex, clock: Clock) -> Result<()> {
         let own = &mut self.nodes[node];
         own.clock = clock;
         let now = SystemTime::now();
         let text = text(clock, now, own.started);
-        // In one piece: a node may read at any moment.
+        // Replace the file atomically, because the node may read it at any time.
         let fresh = own.file.with_extension("clock-new");
         let written = fs::write(&fresh, text).and_then(|()| fs::rename(&fresh, &own.file));
         written.with_context(|| format!("cannot set the clock {}", own.file.display()))
     }
 }
 
-/// What the library is told. The rate is always named: it stays as it was when it is not.
+/// Formats a clock setting for the library. The rate is always included, because the library otherwise keeps the old
+/// rate.
 fn text(clock: Clock, now: SystemTime, started: SystemTime) -> String {
     let age = now.duration_since(started).unwrap_or(Duration::ZERO);
     match clock {
         Clock::True => "+0 x1\n".to_owned(),
         Clock::Offset(ms) => format!("{:+.3} x1\n", ms as f64 / 1000.0),
         Clock::Rate(permille) => {
-            // The library lets a clock drift since the start of its process. Taking off what that would have
-            // gathered until now makes it true at this moment.
+            // The library computes drift from the start of the process. Subtract the drift so far, so that the clock is
+            // correct at this moment.
             let rate = permille as f64 / 1000.0;
             let gathered = age.as_secs_f64() * (rate - 1.0);
             format!("{:+.6} x{rate:.3}\n", -gathered)
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_library_is_told_in_its_own_words() {
+    fn clock_settings_use_the_libfaketime_format() {
         let started = UNIX_EPOCH + Duration::from_secs(1000);
         let now = started + Duration::from_millis(10_250);
         let say = |clock| text(clock, now, started);

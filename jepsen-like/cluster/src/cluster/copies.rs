@@ -14,35 +14,34 @@ use super::process::Process;
 /// How long a copy may run before it is killed.
 const RUNS: Duration = Duration::from_secs(3);
 
-/// One copy that runs, or ran.
+/// A cloned process, which may have exited.
 struct RunningCopy {
     node: NodeIndex,
-    /// Ends it when it is dropped.
+    /// Dropping this sender stops the clone.
     end: oneshot::Sender<()>,
     done: JoinHandle<()>,
 }
 
-/// All copies that were started and not ended.
+/// All clones that were started and have not been stopped explicitly.
 #[derive(Default)]
 pub(super) struct Copies(Vec<RunningCopy>);
 
 impl Copies {
-    /// Lets a copy run for 3 s, or until it ends by itself or all are ended; then it and its data are gone.
+    /// Runs a clone for 3 s, or until it exits or is stopped. Then removes its process and its data.
     pub(super) fn watch(&mut self, node: NodeIndex, process: Process, copy: Copy) {
         let (end, ended) = oneshot::channel();
         let done = tokio::spawn(async move {
-            // Told to end or not: the time is up.
+            // A stop request and a timeout have the same effect.
             let _ = timeout(RUNS, ended).await;
-            // An error means that it is gone already.
+            // An error means that the process has already exited.
             let _ = process.kill().await;
-            // What can not be removed goes with the cluster's directory.
+            // Any leftovers are removed with the cluster's directory.
             let _ = data::wipe(&copy.data);
         });
         self.0.push(RunningCopy { node, end, done });
     }
 
-    /// Ends those of a node; when it returns no process of theirs is left. Returns whether there were any since the
-    /// last question.
+    /// Stops a node's clones and waits for them to exit. Returns whether the node had any clones since the last call.
     pub(super) async fn end(&mut self, node: NodeIndex) -> bool {
         let (its, others) = self.0.drain(..).partition(|it| it.node == node);
         self.0 = others;
@@ -50,7 +49,7 @@ impl Copies {
         let any = !its.is_empty();
         for RunningCopy { end, done, .. } in its {
             drop(end);
-            // It failed only if it panicked, and then the process went with it.
+            // The task fails only if it panicked, which also kills the process.
             let _ = done.await;
         }
         any

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use hansa_jepsen_check::random::Random;
 
-/// The size of a block, bytes: what disks and file systems move as one.
+/// The size of a file system block, in bytes.
 const BLOCK: usize = 4096;
 
-/// The bytes that the file system gave to a directory's files. What vanishes while it is looked at counts as nothing.
+/// Returns the bytes allocated to a directory's files. Files that are deleted during the scan count as empty.
 pub fn bytes(folder: &Path) -> u64 {
     let files = files(folder).unwrap_or_default();
     let sizes = files.iter().filter_map(|path| fs::metadata(path).ok());
-    // The system counts in 512 bytes, whatever the file system's block is.
+    // `blocks` counts 512-byte units, regardless of the file system's block size.
     sizes.map(|it| it.blocks() * 512).sum()
 }
 
@@ -30,10 +30,10 @@ pub(super) fn contains(folder: &Path, text: &str) -> bool {
         })
 }
 
-/// Removes everything in a directory, and the directory; one that is not there is no error.
+/// Removes a directory and its contents. Succeeds if the directory does not exist.
 ///
 /// # Errors
-/// When a file can not be removed.
+/// When a file cannot be removed.
 pub(crate) fn wipe(folder: &Path) -> Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -46,7 +46,7 @@ pub(crate) fn wipe(folder: &Path) -> Result<()> {
 /// Replaces a directory by a copy of another one.
 ///
 /// # Errors
-/// When there is nothing to copy, or a file can not be read or written.
+/// When there is nothing to copy, or a file cannot be read or written.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     let paths = files(from).with_context(|| format!("cannot read {}", from.display()))?;
     wipe(to)?;
@@ -63,10 +63,10 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Turns one bit over, somewhere in a block that holds something.
+/// Flips one bit in a block that is not all zeros.
 ///
 /// # Errors
-/// When no file holds anything, or it can not be written.
+/// Fails if no file contains data, or the file cannot be written.
 pub(super) fn flip_bit(folder: &Path, random: &mut Random) -> Result<()> {
     let Some(block) = draw(folder, random, |_| true)? else {
         bail!("{} holds no data to damage", folder.display());
@@ -80,7 +80,7 @@ pub(super) fn flip_bit(folder: &Path, random: &mut Random) -> Result<()> {
 /// Writes a block's content over another block.
 ///
 /// # Errors
-/// When there are no two different blocks, or a file can not be written.
+/// When there are no two different blocks, or a file cannot be written.
 pub(super) fn misdirect(folder: &Path, random: &mut Random) -> Result<()> {
     let Some(target) = draw(folder, random, |_| true)? else {
         bail!("{} holds no data to damage", folder.display());
@@ -124,8 +124,8 @@ impl Block {
     }
 }
 
-/// Draws a file among those that have such a block, then one of these blocks; `None` when no file has any. Blocks of
-/// nothing but zeros are left out: engines make files longer than what is in them.
+/// Picks a random file that has a matching block, and then a random matching block. Returns `None` if there is none. Blocks
+/// of zeros are skipped, because storage engines preallocate files.
 fn draw(folder: &Path, random: &mut Random, fits: impl Fn(&[u8]) -> bool) -> Result<Option<Block>> {
     let mut paths = files(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     while !paths.is_empty() {
@@ -145,7 +145,7 @@ fn draw(folder: &Path, random: &mut Random, fits: impl Fn(&[u8]) -> bool) -> Res
     Ok(None)
 }
 
-/// Every file below a directory, sorted, so that a seed draws the same one again.
+/// Returns all files below a directory, sorted so that a seed always selects the same file.
 fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -166,7 +166,7 @@ fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use super::*;
 
-    /// A directory with an empty file, one of zeros, and two blocks and a bit in a folder below.
+    /// Returns a directory with an empty file, a file of zeros, and a file of just over two blocks in a subdirectory.
     fn sample() -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("LOCK"), "").unwrap();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_is_turned_over_where_something_is() {
+    fn bit_flip_changes_one_bit_in_a_nonzero_block() {
         for seed in 0..20 {
             let folder = sample();
             let before = log(folder.path());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_written_over_another_one() {
+    fn misdirected_write_overwrites_another_block() {
         for seed in 0..20 {
             let folder = sample();
             let before = log(folder.path());
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_damages_the_same_again_and_nothing_can_not_be_damaged() {
+    fn damage_is_deterministic_and_fails_without_data() {
         let damaged = [sample(), sample()].map(|folder| {
             flip_bit(folder.path(), &mut Random::new(7)).unwrap();
             log(folder.path())

@@ -19,33 +19,33 @@ use super::spec::Spec;
 use crate::network::Network;
 use crate::network::ports::{Addresses, Ports};
 
-/// Lines of a log that an error shows.
+/// The number of log lines that an error message includes.
 const LOG_LINES: usize = 8;
 
 /// The directory of one cluster.
 #[derive(Debug)]
 pub(super) struct Files {
     path: PathBuf,
-    /// Removed with everything in it when this is dropped.
+    /// Dropping this removes the directory and its contents.
     _temporary: Option<TempDir>,
 }
 
-/// The second process of a node: its settings and its data.
+/// The settings and data of a cloned node.
 #[derive(Debug)]
 pub(super) struct Copy {
     /// The settings file.
     pub(super) settings: PathBuf,
-    /// The data directory; to be removed at the end.
+    /// The data directory, which the caller must remove.
     pub(super) data: PathBuf,
-    /// Held while it runs.
+    /// Reserves the clone's ports while it runs.
     _ports: Ports,
 }
 
 impl Files {
-    /// The directory that was asked for, or a new temporary one.
+    /// Uses the specified directory, or creates a temporary one.
     ///
     /// # Errors
-    /// When it can not be made, or is not empty.
+    /// Fails if the directory cannot be created or is not empty.
     pub(super) fn new(spec: &Spec) -> Result<Files> {
         let Some(path) = &spec.folder else {
             let made = tempfile::Builder::new().prefix("hansa-jepsen-").tempdir();
@@ -66,7 +66,6 @@ impl Files {
         })
     }
 
-    /// Where it is.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -81,7 +80,7 @@ impl Files {
         self.path.join(format!("{name}.log"))
     }
 
-    /// What a node's wall clock is to show.
+    /// The file that sets a node's wall clock.
     pub(super) fn clock(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}.clock"))
     }
@@ -91,12 +90,12 @@ impl Files {
         self.path.join(name)
     }
 
-    /// Where the disk of a node's data keeps its bytes.
+    /// The backing directory of a node's emulated disk.
     pub(super) fn backing(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}-disk"))
     }
 
-    /// Where a copy of a node's data is put aside.
+    /// The directory for a saved copy of a node's data.
     pub(super) fn kept(&self, name: &str) -> PathBuf {
         self.path.join(format!("{name}-kept"))
     }
@@ -104,7 +103,7 @@ impl Files {
     /// Writes the topology and every node's settings.
     ///
     /// # Errors
-    /// When the directory takes no file.
+    /// Fails if a file cannot be written.
     pub(super) fn write(
         &self,
         spec: &Spec,
@@ -130,7 +129,7 @@ impl Files {
         Ok(())
     }
 
-    /// Where all certificates lie.
+    /// The directory that contains all certificates.
     pub(super) fn certs(&self) -> PathBuf {
         self.path.join("certs")
     }
@@ -138,7 +137,7 @@ impl Files {
     /// Makes certificates for the nodes of the topology, and for `root`.
     ///
     /// # Errors
-    /// When `hansa certs` fails; with what it says.
+    /// Returns the error output of `hansa certs` if it fails.
     pub(super) fn make_certs(&self, hansa: &Path) -> Result<()> {
         let topology = self.path.join("topology.toml");
         let create = [
@@ -149,7 +148,7 @@ impl Files {
         self.run_certs(hansa, &create)
     }
 
-    /// Makes all of them anew.
+    /// Renews all certificates.
     ///
     /// # Errors
     /// As [`Files::make_certs`].
@@ -174,7 +173,7 @@ impl Files {
     /// same links to the others.
     ///
     /// # Errors
-    /// When a file can not be copied or written, or no port is left.
+    /// When a file cannot be copied or written, or no port is left.
     pub(super) fn write_copy(
         &self,
         spec: &Spec,
@@ -195,7 +194,8 @@ impl Files {
         Ok(copy)
     }
 
-    /// The lines of a node's log that tell of a panic, from a place on; moves the place behind the last whole line.
+    /// Returns the log lines that report a panic, starting at the offset `from`. Advances `from` past the last complete
+    /// line.
     pub(super) fn panics(&self, name: &str, from: &mut u64) -> Vec<String> {
         let mut bytes = Vec::new();
         let read = File::open(self.log(name)).and_then(|mut log| {
@@ -232,7 +232,8 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 /// The topology file without its keyspaces. The names are generated, so they need no escaping.
 fn regions(spec: &Spec, ports: &Ports) -> String {
-    // Sessions of another run are refused by name instead of waiting for writes that are not here.
+    // A unique cluster ID makes nodes reject sessions of another run, instead of waiting for writes that will never
+    // arrive.
     let cluster = format!("jepsen-{:08x}", rand::random::<u32>());
     let mut text = format!("cluster_id = \"{cluster}\"\nepoch = 1\n");
     for region in 0..spec.layout.regions {
@@ -277,7 +278,7 @@ fn workload_keyspaces(spec: &Spec) -> String {
     text
 }
 
-/// One node's settings: it dials every other node at its own link to it, where it has one.
+/// Returns a node's settings. The node dials each peer through their link proxy, if there is one.
 fn settings(
     spec: &Spec,
     node: NodeIndex,
@@ -291,7 +292,7 @@ fn settings(
         metrics,
     } = addresses;
     let (name, engine) = (spec.node_name(node), &spec.engine);
-    // Without the line it is the file that older versions read, too.
+    // Omit the line when possible, so that older versions can read the file.
     let certs = if spec.secure {
         "certs = \"certs\"\n"
     } else {
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_with_something_in_it_is_refused_and_a_kept_one_stays() {
+    fn nonempty_directory_is_rejected_and_kept_directory_remains() {
         let outer = tempfile::tempdir().unwrap();
         let mut spec = Spec::new(Layout {
             regions: 1,

@@ -19,45 +19,45 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// One turn of a throttled process: it runs for its share of it and stands for the rest.
+/// The throttling period. A throttled process runs for its share of each period and is stopped for the rest.
 const TURN: Duration = Duration::from_millis(100);
 
-/// How long a process may take to stand still after it was told to. A thread in the middle of a write to a slow disk
-/// stands only when that is done.
+/// How long a process may take to stop after SIGSTOP. A thread that is writing to a slow disk stops only after the
+/// write.
 const STAND_WITHIN: Duration = Duration::from_secs(5);
 
-/// Between two looks whether a process stands: nobody tells.
+/// The interval at which to poll whether a process has stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// How long a process may take from its start until it listens to SIGTERM.
+/// How long a new process may take to install its SIGTERM handler.
 const LISTENS_WITHIN: Duration = Duration::from_secs(10);
 
 /// How to start a process.
 pub(super) struct Launch<'a> {
-    /// Runs the program where the node lives.
+    /// The command that runs the program on the node's host.
     pub(super) command: Command,
     pub(super) settings: &'a Path,
     /// The working directory.
     pub(super) folder: &'a Path,
     pub(super) log: &'a Path,
-    /// Whether damaged data is to be set aside.
+    /// Whether the node should set damaged data aside.
     pub(super) rebuild: bool,
     /// Variables to set.
     pub(super) environment: Vec<(&'static str, OsString)>,
 }
 
-/// How a process ended that was told to.
+/// How a process exited after SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Termination {
-    /// In time, with this status.
+    /// It exited in time with this status.
     Itself(ExitStatus),
-    /// In time, by a SIGTERM that came so early that nothing listened to it yet.
+    /// SIGTERM killed it before it had installed a handler.
     Unheard,
-    /// By SIGKILL, because it took too long.
+    /// It took too long and was killed with SIGKILL.
     Killed,
 }
 
-/// A process that was not waited for yet.
+/// A child process that has not been reaped yet.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -65,17 +65,17 @@ pub struct Process {
     handle: Arc<OwnedFd>,
     throttle: Option<JoinHandle<()>>,
     started: Instant,
-    /// Whether it was told to end before it listened to that.
+    /// Whether SIGTERM was sent before the process had installed a handler.
     unheard: bool,
-    /// Held open, never written: a node stops when it is closed, however this program ends.
+    /// Held open and never written. A node stops when its standard input closes, so it cannot outlive the harness.
     _lifeline: Option<ChildStdin>,
 }
 
 impl Process {
-    /// Starts a node. Its output goes to the end of its log.
+    /// Starts a node and appends its output to its log.
     ///
     /// # Errors
-    /// When the log can not be opened or the process not be started.
+    /// Fails if the log cannot be opened or the process cannot be started.
     pub(super) fn spawn(launch: Launch<'_>) -> Result<Process> {
         let mut command = launch.command;
         command
@@ -85,7 +85,7 @@ impl Process {
         if launch.rebuild {
             command.arg("--rebuild");
         }
-        // Variables win over files: what is meant for clients must not reach the nodes.
+        // Environment variables override the settings file, so nodes must not inherit variables meant for clients.
         let ours = std::env::vars_os().map(|(name, _)| name);
         for variable in ours.filter(|name| name.as_encoded_bytes().starts_with(b"HANSA_")) {
             command.env_remove(variable);
@@ -94,10 +94,10 @@ impl Process {
         Process::start(command, launch.log)
     }
 
-    /// Starts any program. Its output goes to the end of the log, its input is empty and stays open.
+    /// Starts any program and appends its output to the log. Its standard input is empty and stays open.
     ///
     /// # Errors
-    /// When the log can not be opened or the process not be started.
+    /// Fails if the log cannot be opened or the process cannot be started.
     pub fn start(mut command: Command, log: &Path) -> Result<Process> {
         let log = open_log(log)?;
         let errors = log
@@ -113,7 +113,7 @@ impl Process {
         let started = command.spawn();
         let program = || format!("{:?}", command.as_std().get_program());
         let mut child = started.with_context(program)?;
-        // Out of the child: waiting for a child closes the input that it still holds.
+        // Take the handle, because waiting for a child closes the standard input that it still owns.
         let lifeline = child.stdin.take();
         let id = child.id().context("the process exited immediately")?;
         let raw = i32::try_from(id).ok().and_then(Pid::from_raw);
@@ -136,15 +136,15 @@ impl Process {
         self.id
     }
 
-    /// How it ended, if it did by itself.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Lets it stand still. Returns when it does, or has ended.
+    /// Pauses the process and waits until it has stopped or exited.
     ///
     /// # Errors
-    /// When it does not stand within 5 s.
+    /// Fails if the process does not stop within 5 s.
     pub(crate) async fn pause(&mut self) -> Result<()> {
         self.unthrottle().await;
         signal(&self.handle, Signal::STOP);
@@ -159,20 +159,20 @@ impl Process {
         Ok(())
     }
 
-    /// Lets it run freely.
+    /// Resumes the process without throttling.
     ///
     /// # Errors
-    /// None; one type with the others.
+    /// Never fails. The return type matches `pause`.
     pub(crate) async fn resume(&mut self) -> Result<()> {
         self.unthrottle().await;
         signal(&self.handle, Signal::CONT);
         Ok(())
     }
 
-    /// Lets it run for so many percent of the time, 1 to 99, until something else is said.
+    /// Limits the process to this percentage of the time, from 1 to 99, until it is paused or resumed.
     ///
     /// # Errors
-    /// None; one type with the others.
+    /// Never fails. The return type matches `pause`.
     pub(super) async fn throttle(&mut self, percent: u8) -> Result<()> {
         self.unthrottle().await;
         let handle = self.handle.clone();
@@ -188,16 +188,16 @@ impl Process {
         Ok(())
     }
 
-    /// Asks it to end; it runs freely from now on.
+    /// Sends SIGTERM, and ends any pause or throttling.
     pub async fn terminate(&mut self) {
         self.unthrottle().await;
         self.unheard = self.started.elapsed() < LISTENS_WITHIN && !listens(self.id);
         signal(&self.handle, Signal::TERM);
-        // One that stands still would never get the news.
+        // A stopped process would never handle the signal.
         signal(&self.handle, Signal::CONT);
     }
 
-    /// Waits until it has ended, and kills it when that takes too long.
+    /// Waits for the process to exit, and kills it after `within`.
     pub async fn wait_or_kill(mut self, within: Duration) -> Termination {
         if let Ok(Ok(status)) = timeout(within, self.child.wait()).await {
             let by_term = status.signal() == Some(Signal::TERM.as_raw());
@@ -206,15 +206,15 @@ impl Process {
                 false => Termination::Itself(status),
             };
         }
-        // An error means that it is gone: there is nothing left to do.
+        // An error means that the process has already exited.
         let _ = self.kill().await;
         Termination::Killed
     }
 
-    /// Ends it with SIGKILL and waits for it.
+    /// Kills the process with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// When it can not be waited for.
+    /// Fails if waiting for the process fails.
     pub(crate) async fn kill(mut self) -> Result<()> {
         self.unthrottle().await;
         let id = self.id;
@@ -225,14 +225,14 @@ impl Process {
     async fn unthrottle(&mut self) {
         if let Some(task) = self.throttle.take() {
             task.abort();
-            // Being aborted is how it ends.
+            // The task ends only by being aborted, so the error is expected.
             let _ = task.await;
         }
     }
 
     fn stands(&self) -> bool {
         use std::os::fd::AsFd as _;
-        // The news is left where it is; it is gone by itself when the process goes on.
+        // NOWAIT leaves the status pending. The kernel clears it when the process resumes.
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let news = waitid(WaitId::PidFd(self.handle.as_fd()), options);
         news.ok().flatten().is_some_and(|status| status.stopped())
@@ -247,7 +247,7 @@ impl Drop for Process {
     }
 }
 
-/// Where a program is, by `PATH`.
+/// Searches `PATH` for a program.
 pub fn in_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let all = std::env::split_paths(&path).map(|folder| folder.join(name));
@@ -255,7 +255,8 @@ pub fn in_path(name: &str) -> Option<PathBuf> {
     programs.next()
 }
 
-/// Runs a program that must not outlive the harness, however that ends. Where the helper is missing, it may.
+/// Returns a command whose process is killed when the harness exits for any reason. Without the helper program, the
+/// process may outlive the harness.
 pub fn mortal(program: &Path) -> Command {
     match in_path("setpriv") {
         Some(setpriv) => {
@@ -267,7 +268,7 @@ pub fn mortal(program: &Path) -> Command {
     }
 }
 
-/// Resident memory, bytes, and open files of a process; `None` when it is gone.
+/// Returns a process's resident memory in bytes and its number of open files, or `None` if it has exited.
 pub fn used(id: u32) -> Option<(u64, u64)> {
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).ok()?;
     let resident = status.lines().find_map(|it| it.strip_prefix("VmRSS:"))?;
@@ -276,7 +277,7 @@ pub fn used(id: u32) -> Option<(u64, u64)> {
     Some((kibibytes * 1024, files as u64))
 }
 
-/// Whether a process has something of its own to do on SIGTERM; one that is gone has not.
+/// Returns whether a process is alive and has a SIGTERM handler.
 fn listens(id: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
     let caught = status.lines().find_map(|it| it.strip_prefix("SigCgt:"));
@@ -285,7 +286,7 @@ fn listens(id: u32) -> bool {
     caught.is_some_and(|caught| caught >> (Signal::TERM.as_raw() - 1) & 1 == 1)
 }
 
-/// A process that has ended takes no signal, and needs none.
+/// Sends a signal. Ignores errors, because a process that has exited does not need the signal.
 fn signal(handle: &OwnedFd, signal: Signal) {
     let _ = pidfd_send_signal(handle, signal);
 }
@@ -300,7 +301,7 @@ fn open_log(path: &Path) -> Result<File> {
 mod tests {
     use super::*;
 
-    /// Runs a script of the shell in the place of a node; returns when it has printed a line.
+    /// Runs a shell script instead of a node, and waits until it has printed a line.
     async fn start(script: &str) -> (Process, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("log");
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn how_a_process_ends_on_a_sigterm_is_told() {
+    async fn termination_reports_how_sigterm_was_handled() {
         let long = Duration::from_secs(30);
         for code in [0, 3, 101] {
             let script =
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_ended_by_itself_is_not_taken_for_one_that_was_told() {
+    async fn earlier_exit_is_not_attributed_to_sigterm() {
         let (mut process, _folder) = start("echo ready; exit 7").await;
         let give_up = Instant::now() + Duration::from_secs(30);
         while process.ended().is_none() {

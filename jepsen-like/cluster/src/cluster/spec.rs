@@ -11,13 +11,13 @@ use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 
 use crate::network;
 
-/// Most nodes of a cluster. Each pair has two proxies with up to four open files each, all in this process.
+/// The maximum number of nodes. Each pair has two proxies with up to four open files each, all in this process.
 pub const NODES_MAX: usize = 48;
 
 /// The names of the first regions; later ones are numbered.
 const REGIONS: [&str; 3] = ["us-east", "eu-central", "ap-northeast"];
 
-/// What the nodes are connected by.
+/// The kind of network between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Wires {
     /// TCP proxies on loopback; does not require root.
@@ -26,49 +26,50 @@ pub enum Wires {
     Hosts,
 }
 
-/// A cluster to be started.
+/// The parameters of a cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
     /// Regions and nodes.
     pub layout: Layout,
-    /// Round trips that differ from the default ones, by positions of the regions, the smaller one first.
+    /// Overrides of the default round trips, keyed by pairs of region indexes with the smaller index first.
     pub round_trips: BTreeMap<(usize, usize), Duration>,
-    /// Shards of each keyspace; `None` for as many as a topology gets that names none.
+    /// The number of shards per keyspace, or `None` for the topology's default.
     pub shards: Option<u32>,
     /// The storage engine, as `hansa serve` names it.
     pub engine: String,
-    /// Whether nodes keep a history of changes, as they do unless told otherwise.
+    /// Whether nodes keep a change history, which is their default.
     pub history: bool,
-    /// The `hansa` binary; `None` for the one beside this program.
+    /// The `hansa` binary, or `None` for the binary next to this program.
     pub program: Option<PathBuf>,
-    /// Where settings, data and logs go and stay; `None` for a temporary directory. It must be empty or new.
+    /// An empty or new directory in which to keep settings, data and logs, or `None` for a temporary directory.
     pub folder: Option<PathBuf>,
-    /// What the nodes are connected by.
+    /// The kind of network between the nodes.
     pub wires: Wires,
     /// Whether wall clocks can be changed. It costs every node some microseconds each time it reads its clock.
     pub clocks: bool,
-    /// Whether every node's data lies on a disk of its own that keeps only what was synced, and can fail.
+    /// Whether each node has an emulated disk, which can fail and loses unsynced data in a power cut.
     pub disks: bool,
     /// Whether a name on these disks is durable only when its directory is synced, which is all that POSIX promises.
     pub strict_names: bool,
-    /// Whether the power of a node's disk goes with a kill: what is being synced then is not. It comes back with the next
-    /// change of the data, or the next start, and what was not synced is gone.
+    /// Whether a kill also cuts the power of the node's disk, so that syncs in progress fail. Power returns at the next
+    /// data fault or restart, without the unsynced data.
     pub kills_cut_power: bool,
     /// Whether nodes and clients have certificates, and speak TLS.
     pub secure: bool,
-    /// Whether nodes encrypt their stores, and there is a keyspace [`Spec::PERSONAL`] of values under their subjects' keys.
+    /// Whether nodes encrypt their stores, and have the keyspace [`Spec::PERSONAL`], whose values are encrypted per
+    /// subject.
     pub encrypted: bool,
-    /// The rule that the nodes break; the binary has to be one built with feature `mutants`.
+    /// The mutant to enable in the nodes. The binary must be built with the `mutants` feature.
     pub mutant: Option<String>,
-    /// Seed of what is left to chance: which bit is flipped, what a torn write leaves.
+    /// The seed for random choices, such as which bit is flipped and which parts of a torn write survive.
     pub seed: u64,
 }
 
 impl Spec {
-    /// The name of that keyspace.
+    /// The keyspace whose values are encrypted per subject.
     pub const PERSONAL: &str = "personal";
 
-    /// A cluster of this shape with every default.
+    /// Returns the default specification for a layout.
     #[must_use]
     pub fn new(layout: Layout) -> Spec {
         Spec {
@@ -91,7 +92,7 @@ impl Spec {
         }
     }
 
-    /// The same with one round trip between any two regions.
+    /// Sets the same round trip between all pairs of regions.
     #[must_use]
     pub fn with_round_trip(mut self, time: Duration) -> Spec {
         let regions = self.layout.regions;
@@ -125,10 +126,10 @@ impl Spec {
         self.round_trips.get(&pair).copied().unwrap_or(default)
     }
 
-    /// Whether such a cluster can be.
+    /// Validates the specification.
     ///
     /// # Errors
-    /// Names the bound that does not hold.
+    /// Returns an error that names the violated limit.
     pub fn check(&self) -> Result<()> {
         let Layout {
             regions,
@@ -149,7 +150,7 @@ impl Spec {
     /// The `hansa` binary.
     ///
     /// # Errors
-    /// When there is none; says how to get one.
+    /// Fails if the binary is missing. The error explains how to build it.
     pub fn binary(&self) -> Result<PathBuf> {
         if let Some(program) = &self.program {
             let found = std::fs::canonicalize(program);
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_region_after_region_and_on_for_ever() {
+    fn node_names_follow_region_order_for_any_number_of_regions() {
         let spec = spec(5, 2);
         let names: Vec<String> = [0, 1, 2, 9].map(|node| spec.node_name(node)).into();
         assert_eq!(
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_out_of_bounds_and_missing_binaries_are_named() {
+    fn errors_name_invalid_sizes_and_missing_binaries() {
         assert!(spec(3, 16).check().is_ok());
         for (regions, nodes, part) in [
             (0, 1, "choose 1 to 16"),
@@ -220,7 +221,7 @@ mod tests {
         };
         let error = missing.binary().unwrap_err().to_string();
         assert!(error.contains("/nowhere/hansa"), "{error}");
-        // Beside a test there is none.
+        // There is no `hansa` binary next to the test binary.
         let error = spec(3, 1).binary().unwrap_err().to_string();
         assert!(error.contains("cargo build --release -p hansa"), "{error}");
     }

@@ -5,10 +5,10 @@ use hansa_jepsen_check::nemesis::Wire;
 
 use super::*;
 
-/// Longer than a script takes to begin, on any machine.
+/// Longer than a script takes to start on any machine.
 const SOON: Duration = Duration::from_secs(30);
 
-/// A cluster of which every node is this script of the shell; `ready` is in the log of each when it returns.
+/// Starts a cluster in which every node is this shell script, and waits until each log contains `ready`.
 async fn cluster_of(script: &str) -> (Cluster, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("node");
@@ -28,7 +28,7 @@ async fn cluster_of(script: &str) -> (Cluster, tempfile::TempDir) {
     (cluster, folder)
 }
 
-/// Waits for what processes do by themselves; of that there is no other word than what they left behind.
+/// Polls a condition, because the processes do not notify the test.
 async fn soon(otherwise: &str, mut done: impl FnMut() -> bool) {
     let give_up = tokio::time::Instant::now() + SOON;
     while !done() {
@@ -37,7 +37,7 @@ async fn soon(otherwise: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// Whether a node's process has ended and was not waited for.
+/// Returns whether a node's process has exited and has not been reaped.
 fn is_over(cluster: &Cluster, node: NodeIndex) -> bool {
     let id = cluster.process_id(node).unwrap();
     let status = fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
@@ -47,7 +47,7 @@ fn is_over(cluster: &Cluster, node: NodeIndex) -> bool {
 const ENDS_WITH_3: &str = "trap 'exit 3' TERM; echo ready; while :; do sleep 0.02; done";
 
 #[tokio::test]
-async fn a_node_that_ends_with_another_code_than_0_is_told() {
+async fn nonzero_exit_code_is_reported() {
     let (mut cluster, _folder) = cluster_of(ENDS_WITH_3).await;
     cluster.act(Action::Stop(0)).await.unwrap();
     let deaths = cluster.deaths();
@@ -56,7 +56,7 @@ async fn a_node_that_ends_with_another_code_than_0_is_told() {
         deaths[0].contains("exit status: 3 after SIGTERM instead of code 0"),
         "{deaths:?}"
     );
-    // Of a node whose disk was tampered with it is a documented answer.
+    // This exit code is documented for a node whose disk was damaged.
     cluster.nodes[1].harmed = true;
     let wrong = cluster.stop().await;
     assert_eq!(
@@ -71,7 +71,7 @@ async fn a_node_that_ends_with_another_code_than_0_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_ends_by_itself_is_told_also_with_code_0_and_at_the_very_end() {
+async fn unexpected_exit_is_reported_even_with_code_0_or_just_before_shutdown() {
     let (mut cluster, _folder) = cluster_of("echo ready; sleep 0.3; exit 0").await;
     let mut deaths = Vec::new();
     soon("not all ends are noticed", || {
@@ -96,7 +96,7 @@ async fn a_node_that_ends_by_itself_is_told_also_with_code_0_and_at_the_very_end
 }
 
 #[tokio::test]
-async fn a_node_that_can_not_begin_on_a_faulty_disk_waits_until_it_is_mended() {
+async fn node_that_fails_to_start_on_a_faulty_disk_waits_for_healing() {
     let script = "trap 'exit 0' TERM; [ -e \"$(dirname \"$0\")/ill\" ] && exit 3; echo ready; \
                   while :; do sleep 0.02; done";
     let (mut cluster, folder) = cluster_of(script).await;
@@ -117,7 +117,7 @@ async fn a_node_that_can_not_begin_on_a_faulty_disk_waits_until_it_is_mended() {
     assert!(cluster.is_running(0), "it is started again");
     let began = || cluster.log_end(0).matches("ready").count() >= 2;
     soon("it does not begin", began).await;
-    // One that was started on a healthy disk has no such excuse.
+    // A node that was started on a healthy disk must not fail.
     fs::write(folder.path().join("ill"), "").unwrap();
     cluster.act(Action::Kill(1)).await.unwrap();
     cluster.act(Action::Start(1)).await.unwrap();
@@ -135,11 +135,11 @@ async fn a_node_that_can_not_begin_on_a_faulty_disk_waits_until_it_is_mended() {
 }
 
 #[tokio::test]
-async fn a_panic_that_ends_no_process_is_told_once() {
+async fn panic_in_a_surviving_process_is_reported_once() {
     let script = "trap 'exit 0' TERM; echo \"thread 'x' panicked at a.rs:1\" >&2; echo ready; \
                   while :; do sleep 0.02; done";
     let (mut cluster, _folder) = cluster_of(script).await;
-    // Whose disk was tampered with may.
+    // A node whose disk was damaged may panic.
     cluster.nodes[2].harmed = true;
     let told = cluster.deaths();
     assert_eq!(told.len(), 2, "{told:?}");
@@ -148,7 +148,7 @@ async fn a_panic_that_ends_no_process_is_told_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_what_it_is_told_is_none_to_complain_about() {
+async fn node_that_obeys_its_signals_is_not_reported() {
     let good = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.02; done";
     let (mut cluster, _folder) = cluster_of(good).await;
     cluster.act(Action::Stop(0)).await.unwrap();
@@ -158,7 +158,7 @@ async fn a_node_that_does_what_it_is_told_is_none_to_complain_about() {
 }
 
 #[tokio::test]
-async fn what_was_so_already_or_has_nobody_to_suffer_it_has_no_effect() {
+async fn redundant_action_or_action_on_a_dead_node_has_no_effect() {
     let good = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.02; done";
     let (mut cluster, _folder) = cluster_of(good).await;
     let cut = Action::Wire(0, 1, Wire::Blackhole);

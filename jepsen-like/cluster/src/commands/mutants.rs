@@ -31,7 +31,7 @@ pub struct ProcessArgs {
 }
 
 impl ProcessArgs {
-    /// Whether processes are to be asked.
+    /// Returns whether `--processes` was given.
     #[must_use]
     pub fn asked(&self) -> bool {
         self.processes
@@ -53,12 +53,12 @@ impl ProcessArgs {
     }
 }
 
-/// Breaks one rule after the other in real processes; `true` when each was noticed, or can not be looked for on this
-/// machine, and every round with all rules in force was clean. The table is printed, and written to `json`.
+/// Tests each mutant on real processes, prints the table of results, and writes it to `json`. Returns `true` if every
+/// mutant that this machine can test was detected, and every control round passed.
 ///
 /// # Errors
-/// When the binary breaks no rules or others, no rule's name contains `only`, a cluster with all rules in force does
-/// not start, or a file can not be written.
+/// Fails if the binary has no mutants or different mutants, no mutant's name contains `only`, a control cluster does not
+/// start, or a file cannot be written.
 pub fn on_processes(
     args: &ProcessArgs,
     only: Option<&str>,
@@ -78,7 +78,7 @@ pub fn on_processes(
     let rows = runtime.block_on(async {
         tokio::select! {
             rows = rows(&candidates, &trial) => rows,
-            // What is dropped here ends its processes and mounts.
+            // Dropping the run stops its processes and unmounts its disks.
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
         }
     })?;

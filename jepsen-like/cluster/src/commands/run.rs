@@ -19,15 +19,15 @@ use crate::run::{self, Options, Outcome, Round, progress};
 use crate::target::etcd::{self, EtcdOptions, Reads};
 use crate::target::hansa::{HansaTarget, RemoteTarget, leave_out};
 
-/// Longest run that can be asked for: a month.
+/// The maximum duration of a run: one month.
 const HOURS_MAX: u64 = 720;
-/// The load of a round where nothing else is said, seconds.
+/// The default duration of a round's load, in seconds.
 const ROUND: u64 = 8;
-/// Where nothing is said of rounds, so many seconds of a run have one: five minutes have thirty.
+/// By default, a run has one round per this many seconds: 30 rounds in five minutes.
 const ROUND_EACH: u64 = 10;
-/// An operation is given up after this.
+/// The timeout of an operation.
 const DEADLINE: Duration = Duration::from_millis(2_500);
-/// How long after healing everything must be quiet and equal.
+/// How long after healing the replicas may take to become idle and converge.
 const SETTLE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Options of `run` and `soak`.
@@ -115,7 +115,7 @@ pub struct SoakArgs {
     run: RunArgs,
 }
 
-/// Runs for hours; bounded in what it keeps, and taken up again with `--resume`.
+/// Runs a soak test, which lasts for hours, keeps a bounded amount of output, and can be continued with `--resume`.
 ///
 /// # Errors
 /// As [`run()`].
@@ -127,10 +127,10 @@ pub fn soak(args: SoakArgs) -> anyhow::Result<bool> {
     })
 }
 
-/// Runs, tells about every round on standard output, and says whether all was clean.
+/// Executes a run, prints the result of each round, and returns whether all rounds passed.
 ///
 /// # Errors
-/// When an option is wrong, no cluster can be started, or a file not be written.
+/// Fails if an option is invalid, no cluster can be started, or a file cannot be written.
 pub fn run(args: RunArgs) -> anyhow::Result<bool> {
     let args = args.completed();
     let options = args.options()?;
@@ -167,7 +167,7 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = work => outcome,
-            // What is dropped here ends its processes and mounts.
+            // Dropping the run stops its processes and unmounts its disks.
             _ = tokio::signal::ctrl_c() => bail!("interrupted; use --resume to continue the run"),
         }
     })?;
@@ -185,7 +185,7 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
     Ok(outcome.is_clean())
 }
 
-/// Starts a cluster; without what this machine does not permit, each of which is told.
+/// Starts a cluster. Disables and reports each emulation that this machine does not support.
 async fn hansa(mut spec: Spec) -> anyhow::Result<HansaTarget> {
     loop {
         let error = match HansaTarget::start(spec.clone()).await {
@@ -221,7 +221,7 @@ enum Kind {
     EtcdSerializable,
 }
 
-/// The gaps of a run, as the report shows them.
+/// Converts a run's availability gaps for the report.
 fn gaps(outcome: &Outcome) -> Vec<report::Gap> {
     let rounds = outcome.rounds.iter();
     let gaps = rounds.flat_map(|round| round.gaps.iter().map(|gap| (round.number, gap)));
@@ -243,7 +243,7 @@ fn gaps(outcome: &Outcome) -> Vec<report::Gap> {
 }
 
 impl RunArgs {
-    /// The same with what is not given and depends on the database.
+    /// Fills in the defaults that depend on the database.
     fn completed(mut self) -> RunArgs {
         let (workload, levels) = match self.target {
             Kind::Hansa | Kind::Remote => ("all", "all"),
@@ -294,7 +294,8 @@ impl RunArgs {
             nemeses: {
                 let mut nemeses = chosen("nemesis", &self.nemesis)?;
                 nemeses.retain(|kind| !self.without.contains(kind));
-                // It ends every promise of availability, and with fewer replicas some other faults are more than a cluster survives.
+                // Topology changes must be requested by name. They void all availability guarantees, and with fewer replicas a
+                // cluster cannot survive some of the other faults.
                 let is_named = |it: &String| Nemesis::from_str(it, false) == Ok(Nemesis::Topology);
                 nemeses
                     .retain(|kind| *kind != Nemesis::Topology || self.nemesis.iter().any(is_named));
@@ -304,7 +305,7 @@ impl RunArgs {
             round: Duration::from_secs(self.round.unwrap_or(ROUND)),
             rounds: match (self.rounds, self.round) {
                 (Some(rounds), _) => rounds,
-                // Their length was asked for: there are as many as fit.
+                // The round length was given, so run as many rounds as fit.
                 (None, Some(_)) => 0,
                 (None, None) => u32::try_from(self.time / ROUND_EACH).unwrap_or(u32::MAX),
             },
@@ -369,8 +370,8 @@ impl RunArgs {
         words.join(" ")
     }
 
-    /// What decides what a round is, by option; empty for one that has no value. Not how long to go on, nor what to keep
-    /// of it and where.
+    /// Returns the options that determine the rounds, by name. A flag has an empty value. The run's duration, retention and output
+    /// directory are excluded.
     fn asked(&self) -> BTreeMap<String, String> {
         let list = |names: Vec<String>| (!names.is_empty()).then(|| names.join(","));
         let without = self.without.iter().map(|it| it.name()).collect();
@@ -399,7 +400,7 @@ impl RunArgs {
         given.collect()
     }
 
-    /// A cluster that can do what these kinds of fault need.
+    /// Returns the specification of a cluster that supports these kinds of fault.
     fn spec(&self, options: &Options, kinds: &[Nemesis]) -> Spec {
         Spec {
             engine: self.engine.clone(),
@@ -415,7 +416,7 @@ impl RunArgs {
     }
 }
 
-/// The choices that these names stand for.
+/// Parses the values of a list option.
 fn chosen<T: ValueEnum + Clone>(option: &str, names: &[String]) -> anyhow::Result<Vec<T>> {
     if names.iter().any(|name| name == "all") {
         return Ok(T::value_variants().to_vec());
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_asked_what_it_has_unless_something_else_is_named() {
+    fn defaults_depend_on_the_database_and_can_be_overridden() {
         assert_eq!(asked(""), ["all", "all"]);
         assert_eq!(asked("--target etcd"), ["register", "strong"]);
         let both = asked("--target etcd-serializable --workload contended");

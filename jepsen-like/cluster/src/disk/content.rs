@@ -11,23 +11,23 @@ use std::time::{Duration, Instant};
 
 use hansa_jepsen_check::random::Random;
 
-/// What is written to a disk in one piece by the kernel's cache, bytes.
+/// The size of a page in the kernel's cache, in bytes.
 pub(super) const BLOCK: u64 = 4096;
 
-/// What a disk writes in one piece, bytes: a torn write consists of whole ones.
+/// The unit that a disk writes atomically, in bytes. A torn write keeps only whole sectors.
 pub(super) const SECTOR: u64 = 512;
 
-/// Bytes of unsynced writes to one file that are remembered for a tear; of later ones nothing is left by it.
+/// The maximum unsynced bytes per file that can survive a torn write. Later writes are always lost.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
-/// How long what a sync made good can be taken back.
+/// How long after a sync its data can still be lost.
 pub(super) const TAIL_MAX: Duration = Duration::from_secs(1);
 
-/// A block that is not on the disk as the process sees it.
+/// A block whose durable contents differ from its visible contents.
 struct Undo {
-    /// What the disk has of it: shorter than a block where the durable file ends, and zeros after that.
+    /// The durable contents. They are shorter than a block at the end of the durable file, and the rest reads as zeros.
     image: Vec<u8>,
-    /// Whether the next sync writes the block. Not so after a failed sync: the kernel takes its pages for clean.
+    /// Whether the next sync writes the block. False after a failed sync, because the kernel marks the pages as clean.
     dirty: bool,
 }
 
@@ -37,7 +37,7 @@ enum Change {
     Resize(u64),
 }
 
-/// The changes since the last sync in their order, as far as they are remembered.
+/// The changes since the last sync, in order, up to `UNSYNCED_BYTES_MAX`.
 #[derive(Default)]
 struct Unsynced {
     changes: Vec<Change>,
@@ -49,21 +49,21 @@ impl Unsynced {
         if let Change::Write { bytes, .. } = &change {
             self.bytes = self.bytes.saturating_add(bytes.len() as u64);
         }
-        // The first that does not fit ends it: what is left by a tear has no gap before it.
+        // Stop recording at the first change that does not fit, so that the recorded changes have no gaps.
         if self.bytes <= UNSYNCED_BYTES_MAX {
             self.changes.push(change);
         }
     }
 }
 
-/// What a sync made good, and what stood there before.
+/// The state that a sync replaced, kept so that the sync can be undone.
 struct Synced {
     when: Instant,
     durable_before: u64,
     undo: BTreeMap<u64, Undo>,
 }
 
-/// See the module.
+/// The visible and durable contents of a file.
 pub(super) struct Content {
     file: File,
     size: u64,
@@ -77,7 +77,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// What a file holds, all of it durable.
+    /// Wraps a file whose current contents are all durable.
     pub(super) fn new(file: File) -> io::Result<Content> {
         let size = file.metadata()?.len();
         Ok(Content {
@@ -91,17 +91,17 @@ impl Content {
         })
     }
 
-    /// Bytes that the process sees.
+    /// Returns the visible size in bytes.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
 
-    /// Bytes that the disk has.
+    /// Returns the durable size in bytes.
     pub(super) fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// What the process sees from `at`: `len` bytes, or fewer where the file ends.
+    /// Reads up to `len` visible bytes at the offset `at`.
     pub(super) fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
         let rest = self.size.saturating_sub(at);
         let mut bytes = vec![0; len.min(usize::try_from(rest).unwrap_or(usize::MAX))];
@@ -109,7 +109,7 @@ impl Content {
         Ok(bytes)
     }
 
-    /// Writes, as a process does: nothing of it is durable.
+    /// Writes bytes without making them durable.
     pub(super) fn write(&mut self, at: u64, bytes: &[u8]) -> io::Result<()> {
         let len = bytes.len() as u64;
         self.before_change(at, at + len)?;
@@ -120,7 +120,7 @@ impl Content {
         Ok(())
     }
 
-    /// Cuts the file off, or lets it end in zeros. Not durable either.
+    /// Truncates the file or extends it with zeros, without making the change durable.
     pub(super) fn resize(&mut self, size: u64) -> io::Result<()> {
         self.before_change(size, self.durable)?;
         self.file.set_len(size)?;
@@ -129,8 +129,8 @@ impl Content {
         Ok(())
     }
 
-    /// Keeps what the disk has of the blocks that are about to change. Where the durable file is over there is
-    /// nothing to keep, but the block is noted: a failed sync has to know it.
+    /// Saves the durable contents of the blocks that are about to change. Blocks past the durable end have no contents, but are still
+    /// recorded because a failed sync must track them.
     fn before_change(&mut self, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());
@@ -146,18 +146,18 @@ impl Content {
         Ok(())
     }
 
-    /// A block of the file as the process sees it, up to `end`.
+    /// Reads the visible contents of a block, up to the offset `end`.
     fn block(&self, block: u64, end: u64) -> io::Result<Vec<u8>> {
         let start = block * BLOCK;
         self.read(start, BLOCK.min(end.saturating_sub(start)) as usize)
     }
 
-    /// A sync that succeeds, at this moment. What an earlier one that failed should have written stays away.
+    /// Applies a successful sync at the time `when`. Blocks that an earlier failed sync dropped are not written.
     pub(super) fn sync(&mut self, when: Instant) {
         let size = self.size;
         let stays = |block: &u64, undo: &mut Undo| !undo.dirty && block * BLOCK < size;
         let before: BTreeMap<u64, Undo> = self.undo.extract_if(.., |b, u| !stays(b, u)).collect();
-        // A shorter file ends where it ends, also in a block that was not written.
+        // Truncation also applies to a block that this sync did not write.
         if let Some(undo) = self.undo.get_mut(&(size / BLOCK)) {
             undo.image.truncate((size % BLOCK) as usize);
         }
@@ -174,7 +174,7 @@ impl Content {
         self.unsynced = Unsynced::default();
     }
 
-    /// How many syncs have failed: who has the file open and knows of fewer is to be told.
+    /// Returns the number of failed syncs. An open handle that has seen fewer failures must receive an error.
     pub(super) fn failures(&self) -> u64 {
         self.failures
     }
@@ -184,7 +184,7 @@ impl Content {
         self.undo.values().any(|undo| undo.dirty)
     }
 
-    /// A sync that fails: nothing gets to the disk, and later syncs do not try these blocks again.
+    /// Applies a failed sync. Nothing becomes durable, and later syncs do not retry these blocks.
     pub(super) fn fail_sync(&mut self) {
         self.failures += 1;
         for undo in self.undo.values_mut() {
@@ -193,7 +193,7 @@ impl Content {
         self.unsynced = Unsynced::default();
     }
 
-    /// Makes the file what the disk has of it. Returns how many bytes went away, in whole blocks.
+    /// Restores the durable contents. Returns the bytes lost, counted in whole blocks.
     pub(super) fn roll_back(&mut self) -> io::Result<u64> {
         self.file.set_len(self.durable)?;
         let mut lost = 0;
@@ -209,7 +209,7 @@ impl Content {
         Ok(lost)
     }
 
-    /// As [`Content::roll_back`], and what was synced after this moment is gone too, as far back as [`TAIL_MAX`].
+    /// Like [`Content::roll_back`], but also undoes the syncs after `moment`, going back at most [`TAIL_MAX`].
     pub(super) fn lose_since(&mut self, moment: Instant) -> io::Result<u64> {
         let mut lost = self.roll_back()?;
         while let Some(synced) = self.synced.pop_back_if(|it| it.when > moment) {
@@ -226,8 +226,8 @@ impl Content {
         self.unsynced.changes.iter().any(writes)
     }
 
-    /// Makes the file what the disk has of it, and a part of what was changed since the last sync: the first changes and some sectors
-    /// of the write behind those, or sectors from anywhere. Returns how many bytes went away and what was done, in words.
+    /// Restores the durable contents plus some unsynced changes: either the first few changes and some sectors of the next write, or
+    /// arbitrary sectors. Returns the bytes lost and a description.
     pub(super) fn tear(&mut self, random: &mut Random) -> io::Result<(u64, String)> {
         let changes = std::mem::take(&mut self.unsynced).changes;
         let writes = |change: &Change| matches!(change, Change::Write { .. });
@@ -237,7 +237,7 @@ impl Content {
         }
     }
 
-    /// The kernel writes pages back in any order, with all that was written to them.
+    /// Keeps arbitrary sectors with their latest contents, because the kernel writes pages back in any order.
     fn tear_anywhere(
         &mut self,
         changes: &[Change],
@@ -292,7 +292,7 @@ impl Content {
         Ok((lost, done))
     }
 
-    /// Lets the disk have a change. Returns how many bytes it has more.
+    /// Applies a change that survives a torn write. Returns the number of bytes kept.
     fn keep(&mut self, change: &Change) -> io::Result<u64> {
         match change {
             Change::Write { at, bytes } => self.keep_bytes(*at, bytes),
@@ -311,7 +311,7 @@ impl Content {
         Ok(len)
     }
 
-    /// A block that the disk has.
+    /// Reads the durable contents of a block.
     pub(super) fn durable_block(&self, block: u64) -> io::Result<Vec<u8>> {
         let len = BLOCK.min(self.durable.saturating_sub(block * BLOCK)) as usize;
         let mut bytes = match self.undo.get(&block) {
@@ -322,7 +322,7 @@ impl Content {
         Ok(bytes)
     }
 
-    /// Changes a block at rest: what the disk has of it, and what a process will see of it.
+    /// Corrupts both the durable and the visible contents of a block.
     pub(super) fn damage(&mut self, block: u64, change: impl Fn(&mut [u8])) -> io::Result<()> {
         let mut seen = self.block(block, self.size)?;
         change(&mut seen);
@@ -334,7 +334,7 @@ impl Content {
     }
 }
 
-/// A prefix of the sectors, or all but some; in order. A single sector is there or not, as it is for a disk.
+/// Chooses either a prefix of the sectors or all but a few, in order. Each sector survives entirely or not at all.
 fn choose_sectors(random: &mut Random, sectors: u64) -> Vec<u64> {
     if sectors == 1 || random.chance(500) {
         return (0..random.below(sectors.max(2))).collect();

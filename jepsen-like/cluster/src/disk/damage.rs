@@ -10,14 +10,14 @@ use hansa_jepsen_check::random::Random;
 use super::content::{BLOCK, Content};
 use super::tree::{DirEntry, Ino, Kind, Owner, ROOT, Tree};
 
-/// How often a block is drawn until one holds something. Files are allocated far ahead, and a damaged zero in a part
-/// that nobody reads is no fault.
+/// The maximum number of attempts to find a block that is not all zeros. Files are preallocated, and damage to unused
+/// space has no effect.
 const DRAWS: u32 = 64;
 
 /// A block of a file.
 type BlockAddress = (Ino, u64);
 
-/// The files of which the disk has something.
+/// Returns the files that have durable contents.
 fn files(tree: &Tree) -> Vec<Ino> {
     let something = |ino: &Ino| {
         let node = tree.nodes.get(ino)?;
@@ -34,8 +34,8 @@ fn block(tree: &Tree, at: BlockAddress) -> Result<Vec<u8>, Errno> {
     Ok(tree.content(at.0)?.durable_block(at.1)?)
 }
 
-/// A block that holds something, if some draws find one. Now every file is as likely as any other, now every block: small
-/// files name what is in the large ones, and most bytes are in those.
+/// Tries to pick a random block that is not all zeros. Some attempts are uniform over files and others over blocks,
+/// because small files hold the metadata and large files hold most of the bytes.
 fn draw(tree: &Tree, random: &mut Random, files: &[Ino]) -> Result<Option<BlockAddress>, Errno> {
     let mut blocks = Vec::new();
     for ino in files {
@@ -57,7 +57,7 @@ fn draw(tree: &Tree, random: &mut Random, files: &[Ino]) -> Result<Option<BlockA
     Ok(drawn)
 }
 
-/// Any block of files that have so many.
+/// Picks a block uniformly, given each file's number of blocks.
 fn any_block(blocks: &[(Ino, u64)], random: &mut Random) -> Option<BlockAddress> {
     let mut number = random.below(blocks.iter().map(|(_, blocks)| blocks).sum());
     for (ino, blocks) in blocks {
@@ -69,7 +69,7 @@ fn any_block(blocks: &[(Ino, u64)], random: &mut Random) -> Option<BlockAddress>
     None
 }
 
-/// Flips a bit. Returns where, in words; none when the disk has no byte.
+/// Flips a bit and describes its location. Returns `None` if the disk has no data.
 pub(super) fn flip_bit(tree: &mut Tree, random: &mut Random) -> Result<Option<String>, Errno> {
     let Some(at) = draw(tree, random, &files(tree))? else {
         return Ok(None);
@@ -88,7 +88,7 @@ pub(super) fn flip_bit(tree: &mut Tree, random: &mut Random) -> Result<Option<St
     )))
 }
 
-/// Puts a block in the place of another one that differs. Returns which, in words; none when no two blocks differ.
+/// Overwrites a block with a different block and describes both. Returns `None` if no two blocks differ.
 pub(super) fn misdirect(tree: &mut Tree, random: &mut Random) -> Result<Option<String>, Errno> {
     let files = files(tree);
     let Some(to) = draw(tree, random, &files)? else {
@@ -120,16 +120,16 @@ pub(super) fn misdirect(tree: &mut Tree, random: &mut Random) -> Result<Option<S
     Ok(None)
 }
 
-/// A copy of a disk: what a process saw, as if its directory had been copied.
+/// A copy of a disk's visible files and directories.
 pub(super) struct DiskSnapshot {
-    /// Where the contents are: one file for each, named by its number.
+    /// The directory that stores the contents, in one file per inode number.
     home: PathBuf,
-    /// Directories before what is in them. For a file, its bytes are at `home`.
+    /// All entries, with each directory before its children. File contents are in `home`.
     all: Vec<(Ino, DirEntry, Owner, bool)>,
 }
 
 impl DiskSnapshot {
-    /// Copies what is there now, over an earlier copy.
+    /// Copies the current state, replacing any earlier copy.
     pub(super) fn keep(tree: &Tree, home: &Path) -> Result<DiskSnapshot, Errno> {
         let _ = fs::remove_dir_all(home);
         fs::create_dir(home)?;
@@ -152,12 +152,12 @@ impl DiskSnapshot {
         Ok(DiskSnapshot { home, all })
     }
 
-    /// How many files and directories it has.
+    /// Returns the number of files and directories.
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Makes the disk what it was; all of it is durable.
+    /// Replaces the disk's contents with this snapshot, and makes them durable.
     pub(super) fn restore(&self, tree: &mut Tree) -> Result<(), Errno> {
         tree.wipe();
         for (ino, place, owner, is_file) in &self.all {
@@ -199,7 +199,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a directory has nothing in it; one that does not exist is made.
+/// Creates a directory if it does not exist, and returns whether it is empty.
 pub(super) fn make_empty_dir(path: &Path) -> io::Result<bool> {
     fs::create_dir_all(path)?;
     let mut entries = fs::read_dir(path)?;

@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The thread. When this is dropped, it does at once what is left, and ends.
+/// A thread that runs delayed jobs. When this is dropped, the thread runs the remaining jobs immediately and exits.
 pub(super) struct DelayQueue(Sender<(Instant, Job)>);
 
 impl DelayQueue {
-    /// Starts it.
     pub(super) fn start() -> io::Result<DelayQueue> {
         let (sender, receiver) = mpsc::channel();
         let thread = thread::Builder::new().name("disk-late".to_owned());
@@ -20,7 +19,7 @@ impl DelayQueue {
         Ok(DelayQueue(sender))
     }
 
-    /// Does this after so long. Done at once when the thread is gone, which it never is while this exists.
+    /// Runs a job after a delay, or immediately if the thread has exited, which should not happen.
     pub(super) fn after(&self, delay: Duration, job: impl FnOnce() + Send + 'static) {
         let due = Instant::now() + delay;
         if let Err(mpsc::SendError((_, job))) = self.0.send((due, Box::new(job))) {

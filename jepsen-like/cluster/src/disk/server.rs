@@ -15,19 +15,19 @@ use super::late::DelayQueue;
 use super::state::{SharedState, State, Synced};
 use super::tree::{DirEntry, Ino, Kind, Owner};
 
-/// How long the kernel may believe a name or an attribute: it asks again every time, since a cut changes both.
+/// The kernel must not cache names or attributes, because a power cut changes both.
 const TTL: Duration = Duration::ZERO;
 
-/// A number of a file is never used twice.
+/// Constant, because inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
 
-/// Longest name, bytes.
+/// The maximum length of a name, in bytes.
 const NAME_MAX: u32 = 255;
 
 /// The permission bits of a mode.
 const MODE_BITS: u32 = 0o7777;
 
-/// See the module.
+/// Handles the FUSE requests of one disk.
 pub(super) struct Server {
     shared: SharedState,
     late: DelayQueue,
@@ -43,7 +43,7 @@ impl Server {
         }
     }
 
-    /// Syncs now or, on a slow disk, later. Nothing is durable before the answer.
+    /// Syncs immediately, or after a delay on a slow disk. The data becomes durable only when the reply is sent.
     fn sync(&self, number: INodeNo, what: Synced, reply: ReplyEmpty) {
         let slowness = self.shared.lock().slowness();
         let shared = self.shared.clone();
@@ -123,7 +123,7 @@ fn attr(state: &State, ino: Ino) -> Result<FileAttr, Errno> {
     })
 }
 
-/// What of a file is to change, of what can.
+/// The supported attribute changes of a `setattr` request.
 struct Change {
     mode: Option<u32>,
     uid: Option<u32>,
@@ -185,10 +185,10 @@ fn rename(
         .rename(&place(from_dir, from.1), place(to_dir, to.1), keep)
 }
 
-/// An entry of a directory: position, what, of which kind, under which name.
+/// A directory entry: its position, inode number, type and name.
 type Entry = (u64, INodeNo, FileType, OsString);
 
-/// What a directory shows. An entry's position is its number, so it stays where it is whatever is removed meanwhile.
+/// Lists a directory. An entry's position is its inode number, so removing other entries does not move it.
 fn listing(state: &State, number: INodeNo) -> Result<Vec<Entry>, Errno> {
     const DOTS: u64 = 2;
     let dir = state.find(number)?;

@@ -14,49 +14,48 @@ use super::damage::{self, DiskSnapshot};
 use super::tree::{Ino, ROOT, Tree};
 use super::{Counters, Settings};
 
-/// Bits of a number that the kernel knows a file by which are our number of it; the others count the lives of the
-/// disk.
+/// The number of low bits in a kernel inode number that hold our inode number. The high bits hold `State::life`.
 const INO_BITS: u32 = 40;
 
-/// What is wrong with it now.
+/// The active faults.
 #[derive(Clone, Copy, Default)]
 struct Faults {
     fail_syncs: bool,
-    /// The next one that has something to write.
+    /// Whether to fail the next sync that has data to write.
     fail_sync: bool,
-    /// What it holds at most, bytes.
+    /// The capacity limit, in bytes.
     capacity: Option<u64>,
     slow: Duration,
 }
 
-/// What a sync is about.
+/// The target of a sync.
 #[derive(Clone, Copy)]
 pub(super) enum Synced {
     File { opened: FileHandle, data_only: bool },
     Directory,
 }
 
-/// See the module.
+/// The state of one disk.
 pub(super) struct State {
     pub(super) tree: Tree,
     pub(super) counters: Counters,
     faults: Faults,
     lying: bool,
-    /// Since when the power is off, if it is: nothing reaches the disk, and nothing comes from it.
+    /// The time of the power cut, if the power is off. All reads and writes fail while it is off.
     off: Option<Instant>,
     random: Random,
     kept: Option<DiskSnapshot>,
-    /// Open files, and of how many failed syncs each was told.
+    /// For each open handle, the number of failed syncs that it has seen.
     opened: BTreeMap<u64, u64>,
     opens: u64,
-    /// Through which open file each was written last.
+    /// The handle that last wrote to each file.
     writers: BTreeMap<Ino, FileHandle>,
-    /// How often the data was changed from below. After that every file has another number for the kernel, so that
-    /// nothing it caches is used, and no handle of before reaches anything.
+    /// The number of data faults so far. Each one changes all kernel inode numbers, which invalidates the kernel's
+    /// cache and all open handles.
     life: u64,
 }
 
-/// The state, for the server and for whoever brings faults about.
+/// The state, shared between the FUSE server and the fault injector.
 #[derive(Clone)]
 pub(super) struct SharedState(Arc<Mutex<State>>);
 
@@ -65,7 +64,7 @@ impl SharedState {
         SharedState(Arc::new(Mutex::new(state)))
     }
 
-    /// What a panic of another thread leaves is used as it is: the run has failed anyway.
+    /// Locks the state. Ignores poisoning, because a panic has already failed the run.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,7 +87,7 @@ impl State {
         }
     }
 
-    /// The number that the kernel knows something by.
+    /// Converts our inode number to the kernel's.
     pub(super) fn number(&self, ino: Ino) -> INodeNo {
         match ino {
             ROOT => INodeNo::ROOT,
@@ -96,7 +95,7 @@ impl State {
         }
     }
 
-    /// What the kernel means.
+    /// Converts the kernel's inode number to ours.
     pub(super) fn find(&self, number: INodeNo) -> Result<Ino, Errno> {
         match number {
             _ if self.off.is_some() => Err(Errno::EIO),
@@ -108,13 +107,13 @@ impl State {
         }
     }
 
-    /// Bytes left, where that is bounded.
+    /// Returns the free bytes, if the capacity is limited.
     pub(super) fn room(&self) -> Option<u64> {
         let capacity = self.faults.capacity?;
         Some(capacity.saturating_sub(self.tree.used()))
     }
 
-    /// Refuses what needs more bytes than are left.
+    /// Fails if fewer than `bytes` are free.
     pub(super) fn need(&self, bytes: u64) -> Result<(), Errno> {
         match self.room() {
             Some(room) if bytes > 0 && room < bytes => Err(Errno::ENOSPC),
@@ -122,13 +121,13 @@ impl State {
         }
     }
 
-    /// Refuses to let a file end there when there is no room for that.
+    /// Fails if there is not enough space to grow a file to `size`.
     pub(super) fn need_size(&self, ino: Ino, size: u64) -> Result<(), Errno> {
         let now = self.tree.content(ino)?.size().next_multiple_of(BLOCK);
         self.need(size.next_multiple_of(BLOCK).saturating_sub(now))
     }
 
-    /// A file is opened. Of what failed before it is not told.
+    /// Opens a file. The new handle does not see earlier sync failures.
     pub(super) fn open(&mut self, ino: Ino) -> Result<FileHandle, Errno> {
         let failures = self.tree.content(ino)?.failures();
         self.tree.opened(ino)?;
@@ -137,7 +136,6 @@ impl State {
         Ok(FileHandle(self.opens))
     }
 
-    /// And closed.
     pub(super) fn close(&mut self, number: INodeNo, opened: FileHandle) {
         self.opened.remove(&opened.0);
         if let Ok(ino) = self.find(number) {
@@ -145,12 +143,11 @@ impl State {
         }
     }
 
-    /// How much later a sync is.
+    /// Returns the delay of a sync.
     pub(super) fn slowness(&self) -> Duration {
         self.faults.slow
     }
 
-    /// Carries a sync out.
     pub(super) fn sync(&mut self, number: INodeNo, what: Synced) -> Result<(), Errno> {
         let ino = self.find(number)?;
         match what {
@@ -175,14 +172,13 @@ impl State {
         }
     }
 
-    /// Whether this sync of a file is to fail.
+    /// Returns whether this sync of a file should fail.
     fn fails(&mut self, ino: Ino) -> Result<bool, Errno> {
         let this = self.faults.fail_sync && self.tree.content(ino)?.is_dirty();
         self.faults.fail_sync &= !this;
         Ok(this || self.faults.fail_syncs)
     }
 
-    /// A file is written.
     pub(super) fn write(
         &mut self,
         ino: Ino,
@@ -216,7 +212,7 @@ impl State {
         any
     }
 
-    /// Brings a fault about, or ends all.
+    /// Injects a fault, or ends all faults.
     pub(super) fn act_disk(&mut self, disk: nemesis::Disk) {
         match disk {
             nemesis::Disk::Healthy => self.faults = Faults::default(),
@@ -227,7 +223,7 @@ impl State {
         }
     }
 
-    /// The power goes, and comes back with the next change of the data.
+    /// Cuts the power until the next data fault.
     pub(super) fn power_off(&mut self) {
         self.off.get_or_insert_with(Instant::now);
     }
@@ -238,7 +234,7 @@ impl State {
         files.any(|ino| self.tree.content_mut(ino).is_ok_and(|it| it.is_dirty()))
     }
 
-    /// Changes the data. None when there is no data that could be changed so.
+    /// Injects a data fault. Returns `None` if the disk has no data that the fault can affect.
     pub(super) fn act_data(
         &mut self,
         data: nemesis::Data,
@@ -253,7 +249,7 @@ impl State {
             nemesis::Data::Tear => self.tear().map(Some),
             nemesis::Data::LoseTail(ms) => {
                 let tail = Duration::from_millis(ms);
-                // A clock that began later than that has seen no sync before.
+                // If the subtraction underflows, all syncs are within the tail.
                 self.lose_tail(ended.checked_sub(tail)).map(Some)
             }
             nemesis::Data::FlipBit => damage::flip_bit(&mut self.tree, &mut self.random),
@@ -282,7 +278,7 @@ impl State {
         }
     }
 
-    /// The power goes and comes back.
+    /// Emulates a power cut that loses all unsynced data.
     fn cut(&mut self) -> Result<String, Errno> {
         let mut lost = self.tree.cut();
         for ino in self.tree.files() {
@@ -293,7 +289,7 @@ impl State {
         Ok(format!("{lost} unsynced bytes are gone"))
     }
 
-    /// As a cut, and of every file some of what was not synced is there: each is written back by itself.
+    /// Emulates a power cut in which each file independently keeps some of its unsynced data.
     fn tear(&mut self) -> Result<String, Errno> {
         let mut lost = self.tree.cut();
         let mut torn = String::new();
@@ -315,7 +311,7 @@ impl State {
         Ok(format!("{lost} unsynced bytes are gone{torn}"))
     }
 
-    /// As a cut, and of files below the top what was synced since that moment is gone too.
+    /// Emulates a power cut in which files in subdirectories also lose the data synced after `since`.
     fn lose_tail(&mut self, since: Option<Instant>) -> Result<String, Errno> {
         let mut lost = self.tree.cut();
         for ino in self.tree.files() {

@@ -1,4 +1,4 @@
-//! What is left of contents and names, against models; nothing is mounted.
+//! Tests which contents and names survive faults, by comparison with models. The tests do not mount a disk.
 
 use std::fs::File;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ fn bytes(content: &Content) -> Vec<u8> {
     content.read(0, usize::MAX).unwrap()
 }
 
-/// A file as the kernel has it, page by page.
+/// A model of a file in the kernel's page cache.
 #[derive(Default)]
 struct Model {
     seen: Vec<u8>,
@@ -42,7 +42,7 @@ impl Model {
         self.seen.resize(size, 0);
         let pages = size.max(self.disk.len()).max(old).div_ceil(Self::PAGE);
         self.dirty.resize(pages.max(self.dirty.len()), false);
-        // What is cut off is cut off on the disk by the next sync too.
+        // The next sync makes the truncation durable.
         for page in size / Self::PAGE..self.dirty.len() {
             self.dirty[page] |= size < self.disk.len();
         }
@@ -78,7 +78,7 @@ impl Model {
     }
 }
 
-/// Says where, rather than print some thousand bytes.
+/// Reports the first difference instead of printing thousands of bytes.
 fn assert_same(found: &[u8], wanted: &[u8], at: &str) {
     assert_eq!(found.len(), wanted.len(), "{at}");
     if found == wanted {
@@ -90,7 +90,7 @@ fn assert_same(found: &[u8], wanted: &[u8], at: &str) {
 }
 
 #[test]
-fn contents_are_what_a_page_cache_makes_of_them() {
+fn contents_match_a_page_cache_model() {
     const SIZE_MAX: u64 = 5 * BLOCK;
     for seed in 0..30 {
         let mut random = Random::new(seed);
@@ -131,7 +131,7 @@ fn contents_are_what_a_page_cache_makes_of_them() {
 }
 
 #[test]
-fn a_tear_leaves_the_first_writes_and_sectors_of_the_one_behind_them_or_any_sectors() {
+fn torn_write_keeps_a_prefix_of_the_writes_or_arbitrary_sectors() {
     const SECTORS: usize = 4;
     let size = SECTORS * SECTOR as usize;
     let (mut left_by, mut anywhere) = ([0; 4], 0);
@@ -139,7 +139,7 @@ fn a_tear_leaves_the_first_writes_and_sectors_of_the_one_behind_them_or_any_sect
         let mut content = content();
         content.write(0, &[1; 700]).unwrap();
         content.sync(Instant::now());
-        // Two in one sector, and one of several: the disk may have been asked for each by itself.
+        // Two writes share a sector, and a third spans several. Each may reach the disk separately.
         content.write(700, &[2; 10]).unwrap();
         content.write(710, &[3; 20]).unwrap();
         content.write(SECTOR * 2, &vec![4; size]).unwrap();
@@ -151,7 +151,7 @@ fn a_tear_leaves_the_first_writes_and_sectors_of_the_one_behind_them_or_any_sect
         assert!(lost <= 3 * BLOCK, "{lost}");
         assert_eq!(bytes(&content).len() as u64, content.durable());
         if done.contains("changed sectors") {
-            // The kernel wrote them back in an order of its own, each with all that was written to it.
+            // The kernel wrote the sectors back in arbitrary order, each with its latest contents.
             assert!([(0, 0), (10, 20)].contains(&(there(2), there(3))), "{done}");
             anywhere += 1;
             continue;
@@ -167,7 +167,7 @@ fn a_tear_leaves_the_first_writes_and_sectors_of_the_one_behind_them_or_any_sect
 }
 
 #[test]
-fn a_tear_leaves_what_a_shorter_file_had_or_has() {
+fn torn_truncation_leaves_the_old_or_the_new_length() {
     let mut lengths = [0; 2];
     for seed in 0..60 {
         let mut content = content();
@@ -178,7 +178,7 @@ fn a_tear_leaves_what_a_shorter_file_had_or_has() {
         content.tear(&mut Random::new(seed)).unwrap();
         let left = bytes(&content);
         assert!([100, 900].contains(&left.len()), "{}", left.len());
-        // A write within one sector is there or not.
+        // A write within one sector is atomic.
         let written = left.starts_with(&[2; 50]);
         assert!(!written || left.len() == 100, "the order is kept");
         assert!(left[usize::from(written) * 50..].iter().all(|it| *it == 1));
@@ -188,11 +188,11 @@ fn a_tear_leaves_what_a_shorter_file_had_or_has() {
 }
 
 #[test]
-fn a_tail_takes_what_was_synced_in_it_and_nothing_older() {
+fn lost_tail_discards_only_syncs_within_the_tail() {
     for seed in 0..40 {
         let mut random = Random::new(seed);
         let (mut content, begun) = (content(), Instant::now());
-        // What the disk had at each moment, a sync every 10 ms.
+        // The durable contents after each sync, at intervals of 10 ms.
         let mut had = vec![Vec::new()];
         for step in 1..=8_u64 {
             for _ in 0..random.between(1, 3) {
@@ -216,7 +216,7 @@ fn a_tail_takes_what_was_synced_in_it_and_nothing_older() {
 }
 
 #[test]
-fn what_was_synced_long_ago_is_not_lost_with_any_tail() {
+fn old_syncs_survive_any_lost_tail() {
     let (mut content, begun) = (content(), Instant::now());
     content.write(0, &[1; 10]).unwrap();
     content.sync(begun);
@@ -228,7 +228,7 @@ fn what_was_synced_long_ago_is_not_lost_with_any_tail() {
     assert_eq!(bytes(&content), [1; 10]);
 }
 
-/// A tree, and what stands where in it.
+/// A test fixture with a directory tree.
 struct Bench {
     tree: Tree,
     _home: TempDir,
@@ -269,7 +269,7 @@ impl Bench {
         self.tree.sync_dir(dir).unwrap();
     }
 
-    /// All paths after a cut.
+    /// Cuts the power and returns all surviving paths.
     fn cut(&mut self) -> Vec<String> {
         self.tree.cut();
         let mut found = Vec::new();
@@ -296,7 +296,7 @@ impl Bench {
 }
 
 #[test]
-fn names_that_change_places_do_it_together() {
+fn swapped_names_become_durable_together() {
     let mut bench = Bench::new(Entries::WithDirectory);
     let (one, two) = (bench.make("one", false), bench.make("two", false));
     bench.sync_dir("");
@@ -310,7 +310,7 @@ fn names_that_change_places_do_it_together() {
 }
 
 #[test]
-fn a_file_that_made_room_for_another_is_where_it_went() {
+fn file_renamed_to_free_its_name_survives_under_the_new_name() {
     for entries in [Entries::WithFile, Entries::WithDirectory] {
         let mut bench = Bench::new(entries);
         bench.make("old", true);
@@ -353,7 +353,7 @@ fn a_file_that_left_a_removed_directory_is_not_lost() {
 }
 
 #[test]
-fn a_sync_of_a_new_file_takes_its_directories_along_unless_it_is_strict() {
+fn syncing_a_new_file_persists_its_directories_unless_strict() {
     for (entries, left) in [
         (Entries::WithFile, vec!["/a", "/a/b", "/a/b/file"]),
         (Entries::WithDirectory, vec![]),
@@ -381,8 +381,8 @@ fn a_sync_of_a_new_file_takes_its_directories_along_unless_it_is_strict() {
     assert_eq!(bench.cut(), ["/renamed"]);
 }
 
-/// Whatever is renamed, removed and synced: after a cut every file is in one place, nothing is left over, and a file
-/// that was durable and never removed is there.
+/// After any sequence of renames, removals and syncs followed by a power cut, every file has one name, nothing is left
+/// over, and every durable file that was not removed still exists.
 #[test]
 fn no_order_of_renames_and_syncs_loses_a_file() {
     const DIRS: [&str; 4] = ["", "a", "b", "b/c"];
@@ -408,7 +408,7 @@ fn no_order_of_renames_and_syncs_loses_a_file() {
                 _ => {
                     let file = files[random.below(6) as usize];
                     let from = bench.tree.node(file).unwrap().live.clone().unwrap();
-                    // Ten names for six files: some are taken, and those are left alone.
+                    // With ten names for six files, some names are in use. Those renames are skipped.
                     let name = random.below(10).to_string().into();
                     let _ = bench.tree.rename(&from, DirEntry { dir, name }, true);
                 }
@@ -424,7 +424,7 @@ fn no_order_of_renames_and_syncs_loses_a_file() {
 }
 
 #[test]
-fn what_is_gone_for_good_takes_no_space() {
+fn durably_removed_files_use_no_space() {
     let mut bench = Bench::new(Entries::WithFile);
     let file = bench.make("file", false);
     bench
@@ -444,7 +444,7 @@ fn what_is_gone_for_good_takes_no_space() {
 }
 
 #[test]
-fn a_disk_wants_an_empty_directory() {
+fn disk_requires_an_empty_directory() {
     let home = tempfile::tempdir().unwrap();
     File::create(home.path().join("something")).unwrap();
     let refused = Disk::mount(home.path(), &home.path().join("at"), 1).unwrap_err();

@@ -11,25 +11,25 @@ use fuser::Errno;
 use super::Entries;
 use super::content::{BLOCK, Content};
 
-/// A file or a directory; never used twice.
+/// The inode number of a file or directory. Numbers are never reused.
 pub(super) type Ino = u64;
 
-/// The directory that everything is in.
+/// The root directory.
 pub(super) const ROOT: Ino = 1;
 
-/// Where something is.
+/// A parent directory and a name in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DirEntry {
     pub(super) dir: Ino,
     pub(super) name: OsString,
 }
 
-/// Owner and permissions. They are durable at once: nothing here depends on when they are.
+/// Owner and permissions. They are durable immediately, because no test depends on their durability.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Owner {
     pub(super) uid: u32,
     pub(super) gid: u32,
-    /// The nine bits and the three above them.
+    /// The permission bits, including setuid, setgid and sticky.
     pub(super) mode: u16,
 }
 
@@ -37,7 +37,7 @@ pub(super) type Names = BTreeMap<OsString, Ino>;
 
 pub(super) enum Kind {
     File(Content),
-    /// What the process sees in it, and what the disk has of it.
+    /// A directory with its visible and durable entries.
     Dir {
         live: Names,
         durable: Names,
@@ -48,25 +48,24 @@ pub(super) struct Node {
     pub(super) kind: Kind,
     pub(super) owner: Owner,
     pub(super) changed: SystemTime,
-    /// Where the process sees it; none when it was removed.
+    /// The visible name, or `None` after removal.
     pub(super) live: Option<DirEntry>,
-    /// Where a cut leaves it; none when a cut removes it. There are no hard links: one place at most.
+    /// The name after a power cut, or `None` if a power cut removes the inode. There are no hard links.
     pub(super) durable: Option<DirEntry>,
-    /// Open files.
+    /// The number of open handles.
     pub(super) opens: u64,
 }
 
-/// See the module.
+/// The visible and durable directory tree.
 pub(super) struct Tree {
     pub(super) nodes: BTreeMap<Ino, Node>,
     next: Ino,
-    /// Where the contents are: one file for each, named by its number.
+    /// The directory that stores the contents, in one file per inode number.
     backing: PathBuf,
     entries: Entries,
 }
 
 impl Tree {
-    /// An empty one.
     pub(super) fn new(backing: &Path, entries: Entries, owner: Owner) -> Tree {
         let root = Node {
             kind: Kind::Dir {
@@ -87,7 +86,7 @@ impl Tree {
         }
     }
 
-    /// Where the content of a file is.
+    /// Returns the path of a file's backing file.
     pub(super) fn backing_of(&self, ino: Ino) -> PathBuf {
         self.backing.join(ino.to_string())
     }
@@ -124,7 +123,7 @@ impl Tree {
         }
     }
 
-    /// What the process sees in a directory.
+    /// Returns the visible entries of a directory.
     pub(super) fn names(&self, dir: Ino) -> Result<&Names, Errno> {
         match &self.node(dir)?.kind {
             Kind::Dir { live, .. } => Ok(live),
@@ -148,12 +147,12 @@ impl Tree {
         }
     }
 
-    /// What has this name.
+    /// Looks up a visible name in a directory.
     pub(super) fn lookup(&self, dir: Ino, name: &OsStr) -> Result<Ino, Errno> {
         self.names(dir)?.get(name).copied().ok_or(Errno::ENOENT)
     }
 
-    /// The path of something for messages: where a cut leaves it, or else where the process sees it.
+    /// Returns a path for messages: the durable path if there is one, and otherwise the visible path.
     pub(super) fn path(&self, ino: Ino) -> PathBuf {
         let mut names = Vec::new();
         let mut at = ino;
@@ -174,13 +173,13 @@ impl Tree {
             Kind::File(content) if node.live.is_some() || node.opens > 0 => {
                 content.size().next_multiple_of(BLOCK)
             }
-            // The process removed it, and need not know that a cut could bring it back.
+            // A removed file frees its space, even if a power cut could still restore it.
             Kind::File(_) => 0,
         };
         self.nodes.values().map(of).sum()
     }
 
-    /// An empty file or directory. Its name is durable later.
+    /// Creates an empty file or directory. Its name is not durable yet.
     pub(super) fn create(
         &mut self,
         place: DirEntry,
@@ -215,7 +214,7 @@ impl Tree {
         Ok(ino)
     }
 
-    /// Removes a file, or an empty directory, from what the process sees.
+    /// Removes the visible name of a file or an empty directory.
     pub(super) fn remove(&mut self, place: &DirEntry, directory: bool) -> Result<(), Errno> {
         let ino = self.lookup(place.dir, &place.name)?;
         match (&self.node(ino)?.kind, directory) {
@@ -230,7 +229,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Gives something another name, or takes the name from something else.
+    /// Renames a file or directory, possibly replacing an existing entry.
     pub(super) fn rename(
         &mut self,
         from: &DirEntry,
@@ -253,7 +252,7 @@ impl Tree {
         Ok(())
     }
 
-    /// A file was opened, or closed.
+    /// Counts a new open handle.
     pub(super) fn opened(&mut self, ino: Ino) -> Result<(), Errno> {
         self.node_mut(ino)?.opens += 1;
         Ok(())
@@ -266,7 +265,7 @@ impl Tree {
         }
     }
 
-    /// Forgets what neither the process nor the disk has any more.
+    /// Deletes an inode that is neither visible, open nor durable.
     fn forget_if_gone(&mut self, ino: Ino) {
         let gone = |node: &Node| node.live.is_none() && node.durable.is_none() && node.opens == 0;
         if ino != ROOT && self.nodes.get(&ino).is_some_and(gone) {
@@ -280,12 +279,12 @@ impl Tree {
             ..
         }) = self.nodes.remove(&ino)
         {
-            // A file left behind costs space and nothing else: numbers are not used twice.
+            // A leftover file only wastes space, because inode numbers are not reused.
             let _ = fs::remove_file(self.backing_of(ino));
         }
     }
 
-    /// A sync of a file that succeeds.
+    /// Applies a successful sync of a file.
     pub(super) fn sync_file(&mut self, ino: Ino, data_only: bool) -> Result<(), Errno> {
         let entries = self.entries;
         let node = self.node_mut(ino)?;
@@ -299,8 +298,7 @@ impl Tree {
         Ok(())
     }
 
-    /// A sync of a directory that succeeds: what was created in it, renamed into or out of it, or removed from it is
-    /// durable.
+    /// Applies a successful sync of a directory, which makes its creations, renames and removals durable.
     pub(super) fn sync_dir(&mut self, dir: Ino) -> Result<(), Errno> {
         let node = self.node(dir)?;
         let Kind::Dir { live, durable } = &node.kind else {
@@ -314,8 +312,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes the places of these durable, and of everything that would be lost or be in two places without that: a
-    /// rename is done or not done, and what was done before it is done.
+    /// Makes the names of these inodes durable, along with every name needed to keep an inode from being lost or
+    /// duplicated. A rename is atomic, and the changes that it depends on become durable with it.
     fn settle(&mut self, mut waiting: Vec<Ino>) {
         let mut done = BTreeSet::new();
         while let Some(ino) = waiting.pop() {
@@ -329,7 +327,7 @@ impl Tree {
             let old = std::mem::replace(&mut node.durable, new.clone());
             let directory = matches!(node.kind, Kind::Dir { .. });
             if let (None, Kind::Dir { durable, .. }) = (&new, &node.kind) {
-                // It is empty for the process, so all of these are elsewhere or gone.
+                // The directory appears empty, so all its durable entries have been moved or removed.
                 waiting.extend(durable.values());
             }
             let moved = old.is_some();
@@ -346,7 +344,7 @@ impl Tree {
                 waiting.extend(replaced);
                 let parent = self.nodes.get(&dir).and_then(|dir| dir.durable.as_ref());
                 let needed = parent.is_none() && (moved || self.entries == Entries::WithFile);
-                // A directory that moves may go into one that was below it: both or none.
+                // A directory may have moved into its former descendant, so both moves must become durable together.
                 if needed || (moved && directory) {
                     waiting.push(dir);
                 }
@@ -355,8 +353,8 @@ impl Tree {
         }
     }
 
-    /// A power cut, but for the contents of files that are left: every name is where the disk has it. Returns how many
-    /// bytes of files went away.
+    /// Reverts all names to their durable state, as in a power cut. Does not change the contents of surviving files.
+    /// Returns the bytes in the files that were lost.
     pub(super) fn cut(&mut self) -> u64 {
         let mut left = BTreeSet::from([ROOT]);
         let mut waiting = vec![ROOT];
@@ -386,7 +384,7 @@ impl Tree {
         lost
     }
 
-    /// Removes everything, from the disk too.
+    /// Removes all visible and durable entries.
     pub(super) fn wipe(&mut self) {
         let all: Vec<Ino> = self
             .nodes
@@ -407,7 +405,7 @@ impl Tree {
         }
     }
 
-    /// Puts something to where it is for the process and on the disk; its directory is put the same way.
+    /// Inserts an inode under a name that is both visible and durable. Its parent must be inserted in the same way.
     pub(super) fn put(&mut self, ino: Ino, place: DirEntry, owner: Owner, kind: Kind) {
         if let Some(Node {
             kind: Kind::Dir { live, durable },

@@ -80,7 +80,7 @@ pub(super) struct Scope {
     pub(super) writes: Range<usize>,
 }
 
-/// What a reader has received.
+/// The changes and errors that a reader has received.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) keys: BTreeSet<String>,

@@ -41,34 +41,34 @@ use engine::Engine;
 use namespace::{Namespaces, claim_block, ip};
 use router::Router;
 
-/// Most nodes: a block has 254 addresses, and one is the harness's.
+/// The maximum number of nodes. An address block has 254 addresses, and the harness uses one.
 pub const NODES_MAX: usize = 253;
 
-/// Largest packet, bytes: that of the internet.
+/// The maximum packet size in bytes, as on the internet.
 pub const MTU: usize = 1500;
 
-/// Packets that an interface holds until the router takes them. More than the kernel's 500, because a packet lost
-/// here is lost by no fault that anybody asked for.
+/// The queue length of an interface, in packets. It exceeds the kernel's default of 500, because an overflow would be
+/// an unplanned fault.
 const INTERFACE_QUEUE: usize = 10_000;
 
 /// The interface of every node's host.
 const INTERFACE: &str = "wan0";
 
-/// How long the try of [`possible`] waits for an answer over a path without delay.
+/// How long [`possible`] waits for a reply over a path without delay.
 const TRY: Duration = Duration::from_secs(3);
 
-/// Where a node's processes live.
+/// The network namespace in which a node's processes run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
     /// The name of the network namespace, for `ip netns exec`.
     pub namespace: String,
-    /// Its address, the same for all other hosts and for the harness.
+    /// The address at which the other hosts and the harness reach this host.
     pub address: Ipv4Addr,
 }
 
 impl Host {
-    /// A command that runs a program on this host. The process that is spawned becomes the program: its id is the
-    /// program's. It has a mount namespace of its own, with what the harness has mounted when it is spawned.
+    /// Returns a command that runs a program on this host. The spawned process executes the program, so it has the
+    /// program's process ID. It has its own mount namespace, with the harness's mounts at the time of the spawn.
     #[must_use]
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("ip");
@@ -91,14 +91,13 @@ pub struct Wan {
 }
 
 impl Wan {
-    /// Starts hosts for all nodes, and the paths between them without faults; `one_way` is the delay from one node to
-    /// another. All chance is drawn from the seed.
+    /// Starts a host for each node, with fault-free paths between them. `one_way` gives the delay from one node to
+    /// another. The seed determines all random choices.
     ///
-    /// Takes some ten milliseconds a node, and blocks that long. What processes that are gone left behind is removed
-    /// before.
+    /// Blocks for tens of milliseconds per node. First removes the namespaces that exited processes left behind.
     ///
     /// # Errors
-    /// When there are too many nodes, or the machine does not permit it; in words, see [`possible`].
+    /// Fails if there are too many nodes, or this machine does not support the emulation (see [`possible`]).
     pub fn start(
         layout: Layout,
         one_way: impl Fn(NodeIndex, NodeIndex) -> Duration,
@@ -162,7 +161,7 @@ impl Wan {
         &self.hosts[node]
     }
 
-    /// The harness's own address, from which its clients come.
+    /// Returns the address from which the harness's clients connect.
     #[must_use]
     pub fn harness(&self) -> Ipv4Addr {
         self.harness
@@ -177,7 +176,7 @@ impl Wan {
         self.one_way[from * self.layout.nodes() + to]
     }
 
-    /// Changes one direction; in force when this returns.
+    /// Sets the state of one direction. The change is in effect when this returns.
     ///
     /// # Errors
     /// [`Refused::Failed`] when there is no such node, or the router has ended.
@@ -191,7 +190,7 @@ impl Wan {
         self.router.with(change).map_err(Refused::Failed)
     }
 
-    /// Makes one direction do what the vocabulary of faults says, over the path's own delay.
+    /// Applies a fault plan's wire to one direction, on top of the path's base delay.
     ///
     /// # Errors
     /// As [`Wan::set`].
@@ -201,7 +200,7 @@ impl Wan {
         self.set(from, to, state_for(wire, base.unwrap_or_default()))
     }
 
-    /// What a direction does.
+    /// Returns the state of one direction.
     ///
     /// # Errors
     /// [`Refused::Failed`] when the router has ended.
@@ -233,10 +232,10 @@ impl Wan {
         self.router.with(counters).map_err(Refused::Failed)
     }
 
-    /// Ends the router and removes devices, routes and namespaces. The processes on the hosts have to be ended before.
+    /// Stops the router and removes the devices, routes and namespaces. Stop the processes on the hosts first.
     ///
     /// # Errors
-    /// What could not be removed, and why.
+    /// Fails if a resource cannot be removed.
     pub fn stop(self) -> anyhow::Result<()> {
         let Wan {
             router, namespaces, ..
@@ -246,7 +245,7 @@ impl Wan {
     }
 }
 
-/// A TUN device of this namespace, down and without addresses. It ends when it is dropped.
+/// Creates a TUN device in this namespace, down and without addresses. Dropping it removes the device.
 fn open_device() -> anyhow::Result<SyncDevice> {
     DeviceBuilder::new()
         .name("hansa%d") // the kernel finds a free number
@@ -272,11 +271,11 @@ fn join(namespace: &str, address: Ipv4Addr) -> anyhow::Result<SyncDevice> {
     Ok(device)
 }
 
-/// Whether this machine permits it: by a WAN of one host, in which a connection to a port where nobody listens has to
-/// be refused by the host's own TCP. Takes some ten milliseconds, once in the life of this process.
+/// Checks whether this machine supports the emulation. Starts a WAN with one host, and expects the host's TCP stack to
+/// refuse a connection to a closed port. The check takes tens of milliseconds and runs once per process.
 ///
 /// # Errors
-/// What is missing, in words.
+/// Returns a description of the missing prerequisite.
 pub fn possible() -> Result<(), String> {
     static TRIED: OnceLock<Result<(), String>> = OnceLock::new();
     TRIED.get_or_init(try_one).clone()

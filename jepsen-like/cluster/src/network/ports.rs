@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::net::TcpSocket;
 
-/// Where a node listens.
+/// The addresses on which a node listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// For clients.
@@ -20,7 +20,7 @@ pub struct Addresses {
     pub metrics: SocketAddr,
 }
 
-/// The addresses of some nodes, held until this is dropped.
+/// The addresses of a set of nodes, reserved until this is dropped.
 #[derive(Debug)]
 pub struct Ports {
     nodes: Vec<Addresses>,
@@ -28,10 +28,10 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Three ports of loopback for each of so many nodes.
+    /// Reserves three loopback ports for each node.
     ///
     /// # Errors
-    /// When the system has none left.
+    /// Fails if no port is available.
     pub fn take(nodes: usize) -> Result<Ports> {
         let mut held = Vec::with_capacity(3 * nodes);
         let mut take = || -> Result<SocketAddr> {
@@ -53,7 +53,7 @@ impl Ports {
         })
     }
 
-    /// The same three on every host, which has no other listeners.
+    /// Uses the same three ports on every host, because the hosts have no other listeners.
     pub(super) fn on(hosts: impl Iterator<Item = Ipv4Addr>) -> Ports {
         Ports {
             nodes: hosts.map(|host| all_on(host, HOST_PORT)).collect(),
@@ -61,7 +61,7 @@ impl Ports {
         }
     }
 
-    /// Three more on a host, for a second process there.
+    /// Uses three further ports on a host, for a cloned node.
     pub(super) fn beside(host: Ipv4Addr) -> Ports {
         Ports {
             nodes: vec![all_on(host, HOST_PORT + 3)],
@@ -69,7 +69,7 @@ impl Ports {
         }
     }
 
-    /// Those of a node.
+    /// Returns the addresses of a node.
     ///
     /// # Panics
     /// When there is no such node.
@@ -105,11 +105,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_held_port_is_for_those_who_name_it_and_refuses_until_then() {
+    async fn reserved_port_can_be_bound_and_refuses_connections_until_then() {
         let ports = Ports::take(2).unwrap();
         let address = ports.of(1).peer;
         assert!(tokio::net::TcpStream::connect(address).await.is_err());
-        // Two lives of a node: each binds the same port, as the standard library and tokio do it.
+        // Emulate a restart: bind the same port twice, as the standard library and tokio do.
         for _ in 0..2 {
             let listener = TcpListener::bind(address).unwrap();
             assert!(tokio::net::TcpStream::connect(address).await.is_ok());
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_a_port_twice() {
+    fn ports_are_not_assigned_twice() {
         let [a, b] = [Ports::take(20).unwrap(), Ports::take(20).unwrap()];
         let all = a.nodes.iter().chain(&b.nodes);
         let mut ports: Vec<u16> = all

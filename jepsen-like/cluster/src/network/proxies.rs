@@ -13,10 +13,10 @@ use hansa_linkproxy::{Cut, Direction, DirectionSettings, Link, LinkSettings};
 
 use super::{Delays, WireState, state_for};
 
-/// [`WireState`] counts chances in thousandths.
+/// [`WireState`] gives probabilities in thousandths.
 const PERMILLE: u64 = 1000;
 
-/// All links, by who dials and who is dialled. Dropping them stops them.
+/// All links, keyed by the dialing node and the dialed node. Dropping them stops them.
 pub(super) struct Proxies(BTreeMap<(NodeIndex, NodeIndex), Link>);
 
 impl Proxies {
@@ -32,7 +32,7 @@ impl Proxies {
         Ok(Proxies(links))
     }
 
-    /// Where a node dials another one; `None` for itself.
+    /// Returns the address at which one node dials another, or `None` if both are the same node.
     pub(super) fn dial(&self, from: NodeIndex, to: NodeIndex) -> Option<SocketAddr> {
         self.0.get(&(from, to)).map(Link::local_addr)
     }
@@ -58,17 +58,17 @@ impl Proxies {
     }
 }
 
-/// What a link proxy has to do for a wire, over a path that takes `base_delay` without faults.
+/// Returns the link proxy settings for a wire, on a path whose fault-free delay is `base_delay`.
 ///
 /// # Errors
-/// [`Refused::NotHere`] for a wire that sends anything twice.
+/// Returns [`Refused::NotHere`] for a wire that duplicates packets.
 pub fn settings_for(wire: Wire, base_delay: Duration) -> Result<DirectionSettings, Refused> {
     settings(state_for(wire, base_delay))
 }
 
-/// A state in terms of streams. What a proxy loses, it loses with the connection, and a connection of which every read were lost
-/// with the full chance would not outlive its handshake: the chance of a read is a tenth of it, rounded up. Loss of everything is a
-/// black hole.
+/// Converts a packet-level state to stream-level settings. A proxy can lose data only by dropping the connection, and at the full
+/// loss rate no connection would survive its handshake. The loss rate per read is therefore a tenth of the packet loss rate,
+/// rounded up. Total loss becomes a black hole.
 fn settings(state: WireState) -> Result<DirectionSettings, Refused> {
     if state.duplication > 0 {
         let why = "a proxied connection has no packets that could arrive twice; duplication needs the WAN of network \
@@ -109,7 +109,7 @@ mod tests {
         Wire::Bandwidth(2048),
     ];
 
-    /// Two regions of two nodes that nobody dials.
+    /// Starts links for two regions of two nodes each. No connections are made.
     async fn start() -> Network {
         let listen = [(Ipv4Addr::LOCALHOST, 0).into(); 4];
         let started = Network::proxies(&listen, |a, b| round_trip(a / 2, b / 2));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn faults_come_on_top_of_the_way_and_go_without_a_trace() {
+    async fn faults_add_to_the_base_delay_and_heal_completely() {
         let mut network = start().await;
         let ms = Duration::from_millis;
         assert_eq!(settings(&network, 0, 1)[0].delay, ms(0), "one region");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wire_is_something_else_and_keeps_the_delay_of_the_path() {
+    fn each_wire_has_distinct_settings_and_keeps_the_base_delay() {
         for (at, wire) in ALL.into_iter().enumerate() {
             let state = state_for(wire, BASE);
             assert!(state.delay >= BASE, "{wire:?}");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_up_and_chances_are_of_reads_or_of_packets() {
+    fn delays_add_up_and_loss_rates_apply_to_reads_or_packets() {
         let late = Duration::from_millis(140);
         assert_eq!(state_for(Wire::Delay(100), BASE).delay, late);
         assert_eq!(settings_for(Wire::Delay(100), BASE).unwrap().delay, late);

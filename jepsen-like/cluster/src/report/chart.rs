@@ -9,44 +9,43 @@ use super::faults::{Episode, Faults, Shade, Stretch};
 use super::plot::{LEFT, RIGHT, WIDTH, power_of_ten, rule, svg, ticks};
 use super::words;
 
-/// Throughput is counted in windows of this length, or of a power of two of it where a round is long.
+/// The length of a throughput window. Long rounds multiply it by a power of two.
 const WINDOW_NS: u64 = 250_000_000;
-/// Windows of one round, at most: a minute of them.
+/// The maximum number of windows per round, which covers a minute at the base length.
 const WINDOWS_MAX: u64 = 240;
-/// Dots of one series, at most: dots that would cover each other are one.
+/// The maximum number of dots per series. Overlapping dots are merged.
 const DOTS_MAX: usize = 400;
-/// Shaded stretches of one figure or region, at most: the closest ones become one.
+/// The maximum number of shaded periods per figure or region. The closest periods are merged.
 const STRETCHES_MAX: usize = 200;
-/// Regions that have a lane of their own below a figure, at most.
+/// The maximum number of region lanes below a figure.
 const LANES_MAX: usize = 8;
-/// Fault labels of one figure, at most.
+/// The maximum number of fault labels per figure.
 const LABELS_MAX: usize = 40;
 
 /// Two rows of fault labels.
 const TOP: f64 = 31.0;
 const HEIGHT: f64 = 150.0;
 const LANE: f64 = 10.0;
-/// Room between the plot and the lanes.
+/// The space between the plot and the lanes.
 const LANES_GAP: f64 = 9.0;
-/// Room for the time axis.
+/// The space for the time axis.
 const BOTTOM: f64 = 24.0 + LANES_GAP;
 /// Width of a character of a label.
 const CHARACTER: f64 = 5.6;
 
-/// What a figure is drawn from.
+/// The input data of a chart.
 #[derive(Clone, Copy)]
 pub(super) struct ChartData<'a> {
-    /// The lines of the round.
+    /// The round's history records.
     pub(super) records: &'a [Record],
-    /// Its faults.
     pub(super) faults: &'a Faults,
-    /// How long it lasted, nanoseconds; at least 1.
+    /// The round's duration in nanoseconds, at least 1.
     pub(super) span_ns: u64,
-    /// Unlike that of any other figure on the page; letters, digits and hyphens.
+    /// An ID that is unique on the page and contains only letters, digits and hyphens.
     pub(super) id: &'a str,
 }
 
-/// The end of the last thing that clients or faults did, nanoseconds; at least 1.
+/// Returns the end time of the last operation or fault in nanoseconds, at least 1.
 pub(super) fn span_ns(records: &[Record]) -> u64 {
     let acts = records
         .iter()
@@ -55,7 +54,7 @@ pub(super) fn span_ns(records: &[Record]) -> u64 {
     ends.max().unwrap_or(0).max(1)
 }
 
-/// Operations done per second, by level, and those that were refused or of unknown outcome.
+/// Draws successful operations per second by level, and operations that were rejected or have an unknown outcome.
 pub(super) fn throughput(scene: ChartData<'_>) -> String {
     let mut window = WINDOW_NS;
     while scene.span_ns.div_ceil(window) > WINDOWS_MAX {
@@ -89,7 +88,7 @@ pub(super) fn throughput(scene: ChartData<'_>) -> String {
             let verb = if at == 0 { 'M' } else { 'L' };
             path += &format!("{verb}{} {}", number(x), number(y(*count as f64 / seconds)));
         }
-        // A lone window is a line across it.
+        // Draw a single window as a horizontal line.
         if counts.len() == 1 {
             path += "h20";
         }
@@ -105,7 +104,7 @@ pub(super) fn throughput(scene: ChartData<'_>) -> String {
     axes.figure(scene, &title, &description, inner)
 }
 
-/// The latency of every operation when it ended, on a logarithmic axis.
+/// Draws each operation's latency at its completion time, on a logarithmic axis.
 pub(super) fn latency(scene: ChartData<'_>) -> String {
     let axes = Axes::new(scene.span_ns);
     let mut series: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
@@ -150,7 +149,7 @@ pub(super) fn latency(scene: ChartData<'_>) -> String {
     axes.figure(scene, &title, &description, inner)
 }
 
-/// How a client operation is drawn, and when it ended; `None` for all other lines.
+/// Returns a client operation's CSS class and completion time, or `None` for other records.
 fn class_of(record: &Record) -> Option<(&'static str, u64)> {
     let level = record.level.filter(|_| record.op.is_client())?;
     let class = match record.status {
@@ -162,7 +161,7 @@ fn class_of(record: &Record) -> Option<(&'static str, u64)> {
     Some((class, record.complete_ns.unwrap_or(record.invoke_ns)))
 }
 
-/// The class of a level in figures, and its name.
+/// Returns a level's CSS class, which is also its name.
 pub(super) fn level_class(level: Level) -> &'static str {
     match level {
         Level::Eventual => "eventual",
@@ -188,7 +187,7 @@ impl Axes {
         LEFT + (WIDTH - LEFT - RIGHT) * part
     }
 
-    /// Shades, fault labels and the time axis: what stands behind the data.
+    /// Draws the background: the shading, the fault labels and the time axis.
     fn backdrop(&self, faults: &Faults) -> String {
         let mut out = self.shades(&faults.stretches, TOP, HEIGHT, "shade");
         out += &self.labels(&faults.episodes);
@@ -242,7 +241,7 @@ impl Axes {
         drawn.collect()
     }
 
-    /// The kinds of fault above the plot, where there is room in one of two rows.
+    /// Draws the fault labels above the plot in two rows, and omits labels that do not fit.
     fn labels(&self, episodes: &[Episode]) -> String {
         let mut free = [LEFT; 2];
         let mut out = String::new();
@@ -251,7 +250,7 @@ impl Axes {
             let label = cut(&kinds.join(" + "), 48);
             let width = label.chars().count() as f64 * CHARACTER;
             let at = self.x(episode.begin_ns);
-            // The last ones end at the edge instead of beyond it.
+            // Shift the last labels left, so that they do not cross the edge.
             let x = at.min(WIDTH - RIGHT - width).max(LEFT);
             let Some(row) = free.iter().position(|free| *free <= x) else {
                 continue;
@@ -284,14 +283,14 @@ fn lanes(faults: &Faults) -> &[(String, Vec<Stretch>)] {
     &faults.regions[..faults.regions.len().min(LANES_MAX)]
 }
 
-/// Leaves one of the dots that would lie on each other, on a grid that gets coarser until few enough are left.
+/// Keeps one dot per grid cell, and coarsens the grid until at most `most` dots remain.
 fn thin(dots: &[(f64, f64)], most: usize) -> Vec<(f64, f64)> {
     let mut cell = 1.0;
     loop {
         let mut taken = BTreeSet::new();
         let mut kept = dots.to_vec();
         kept.retain(|(x, y)| taken.insert(((x / cell) as i64, (y / cell) as i64)));
-        // A cell as large as the figure holds all.
+        // Stop when one cell covers the whole figure.
         if kept.len() <= most || cell > WIDTH {
             return kept;
         }
@@ -299,7 +298,7 @@ fn thin(dots: &[(f64, f64)], most: usize) -> Vec<(f64, f64)> {
     }
 }
 
-/// Not more stretches than can be told apart: those of a shade that are close become one.
+/// Merges nearby periods of the same shade, to limit the number of periods.
 fn joined(stretches: &[Stretch]) -> Vec<Stretch> {
     let mut all = stretches.to_vec();
     let mut close_ns = 1_000_000_u64;
@@ -320,7 +319,7 @@ fn joined(stretches: &[Stretch]) -> Vec<Stretch> {
     all
 }
 
-/// The faults of a figure for those who do not see it.
+/// Describes a figure's faults for screen readers.
 fn in_words(faults: &Faults) -> String {
     let kinds: BTreeSet<&str> = faults
         .episodes
@@ -360,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn stretches_that_can_not_be_told_apart_become_one() {
+    fn indistinguishable_stretches_are_merged() {
         let many: Vec<Stretch> = (0..5_000_u64)
             .map(|at| Stretch {
                 begin_ns: at * 10_000_000,

@@ -8,14 +8,14 @@ use super::escape::text;
 use super::words;
 use crate::run::{Outcome, Round};
 
-/// What came of a cell in all rounds that had it.
+/// The results of one combination of workload and fault, over all rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CellSummary {
     clean: u64,
     bad: u64,
-    /// Rounds in which the machine or engine could not do it.
+    /// Rounds in which the machine or engine did not support the fault.
     not_here: u64,
-    /// Rounds that had it, but in which it never struck.
+    /// Rounds that enabled the fault but never injected it.
     idle: u64,
 }
 
@@ -23,7 +23,7 @@ impl CellSummary {
     fn add(&mut self, round: &Round, nemesis: Nemesis) {
         let struck = round.strikes.get(&nemesis).copied().unwrap_or(0) > 0;
         let counter = match () {
-            // Whatever the fault that is to blame: all that were in the round are suspects.
+            // A failure counts against every fault in the round, because the cause is unknown.
             () if !round.is_clean() => &mut self.bad,
             () if round.not_here.contains_key(&nemesis) => &mut self.not_here,
             () if nemesis != Nemesis::Calm && !struck => &mut self.idle,
@@ -32,7 +32,7 @@ impl CellSummary {
         *counter += 1;
     }
 
-    /// Class, what it shows, and what it means in words.
+    /// Returns the cell's CSS class, text and description.
     fn shown(self) -> (&'static str, String, String) {
         match self {
             it if it.bad > 0 => (
@@ -56,7 +56,7 @@ impl CellSummary {
     }
 }
 
-/// The whole section.
+/// Renders the coverage section.
 pub(super) fn section(outcome: &Outcome) -> String {
     let mut out = "<section aria-labelledby=\"coverage\"><h2 id=\"coverage\">Coverage</h2><ul class=\"legend\"><li><i \
      class=\"cell good\">3</i>clean rounds</li><li><i class=\"cell bad\">1/3</i>rounds not clean / all \
@@ -112,7 +112,7 @@ fn of_workload(outcome: &Outcome, workload: Workload) -> impl Iterator<Item = &R
     rounds.filter(move |it| it.cell.workload == workload)
 }
 
-/// How much of what can be run was run, in words.
+/// Summarizes how many of the possible combinations were run.
 fn summary(outcome: &Outcome) -> String {
     let (mut run, mut all, mut kinds, mut kinds_all) = (0_u64, 0_u64, 0_u64, 0_u64);
     for nemesis in Nemesis::value_variants() {

@@ -1,8 +1,8 @@
 //! Escapes text and formats numbers for HTML and SVG. All data from a run must pass through this module, because keys
 //! and values are untrusted.
 
-/// Text for content and for quoted attributes. Line ends stay; other control characters, and those that turn the
-/// direction of writing, are spelled out, so that what is shown is what there is.
+/// Escapes text for element content and quoted attributes. Keeps line breaks. Spells out other control characters and
+/// bidirectional overrides, so that they cannot disguise the text.
 pub fn text(raw: &str) -> String {
     let mut out = String::with_capacity(raw.len());
     for character in raw.chars() {
@@ -20,12 +20,12 @@ pub fn text(raw: &str) -> String {
     out
 }
 
-/// Text cut to so many characters, with an ellipsis in place of the rest, then as [`text`].
+/// Truncates text to `most` characters with an ellipsis, and escapes it like [`text`].
 pub fn short(raw: &str, most: usize) -> String {
     text(&cut(raw, most))
 }
 
-/// Text cut to so many characters, with an ellipsis in place of the rest; not escaped.
+/// Truncates text to `most` characters with an ellipsis, without escaping it.
 pub fn cut(raw: &str, most: usize) -> String {
     if raw.chars().nth(most).is_none() {
         return raw.to_owned();
@@ -35,7 +35,7 @@ pub fn cut(raw: &str, most: usize) -> String {
     kept
 }
 
-/// A coordinate: one decimal at most. What is no number becomes 0, so that a figure is never broken by one.
+/// Formats a coordinate with at most one decimal. A non-finite value becomes 0, so that it cannot break a figure.
 pub fn number(value: f64) -> String {
     if !value.is_finite() {
         return "0".to_owned();
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_a_key_holds_is_markup() {
+    fn markup_in_keys_is_escaped() {
         assert_eq!(
             text("<a href=\"x\" b='&'>"),
             "&lt;a href=&quot;x&quot; b=&#39;&amp;&#39;&gt;"
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_counts_characters_and_comes_before_the_escape() {
+    fn truncation_counts_characters_and_precedes_escaping() {
         assert_eq!(short("abcd", 4), "abcd");
         assert_eq!(short("abcde", 4), "abc\u{2026}");
         assert_eq!(short("\u{e9}<\u{e9}\u{e9}", 3), "\u{e9}&lt;\u{2026}");

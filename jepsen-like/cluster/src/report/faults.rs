@@ -8,20 +8,20 @@ use std::collections::BTreeSet;
 use hansa_jepsen_check::history::{Datum, Op, Record};
 use serde_json::Value;
 
-/// Whatever is shorter is an artefact: a fault that was refused is taken back in the next line.
+/// Shorter periods are artifacts: the next history line cancels a fault that could not be injected.
 const SHORTEST_NS: u64 = 1_000_000;
 
-/// How a region stands, or all of them together.
+/// The state of a region, or of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Shade {
-    /// Nothing but the truth is promised.
+    /// Only safety is guaranteed, not availability.
     Impaired,
-    /// Whole, but it hears nobody: eventual operations must go on.
+    /// The region is healthy but cut off. Eventual operations must still succeed.
     Isolated,
 }
 
 impl Shade {
-    /// Its class in figures, and its name.
+    /// Returns the shade's CSS class, which is also its name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Shade::Impaired => "impaired",
@@ -30,7 +30,7 @@ impl Shade {
     }
 }
 
-/// A time of one shade, nanoseconds of the round.
+/// A period with one shade, in nanoseconds since the round began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stretch {
     pub(super) begin_ns: u64,
@@ -38,16 +38,16 @@ pub(super) struct Stretch {
     pub(super) shade: Shade,
 }
 
-/// From the first fault until all regions are whole again.
+/// The period from a first fault until all regions are whole again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Episode {
     pub(super) begin_ns: u64,
     pub(super) end_ns: u64,
-    /// Kinds of fault that began in it.
+    /// The kinds of fault that began during the episode.
     pub(super) kinds: BTreeSet<String>,
-    /// Regions that were isolated at some time of it.
+    /// The regions that were isolated during the episode.
     pub(super) isolated: BTreeSet<String>,
-    /// Regions that were impaired at some time of it.
+    /// The regions that were impaired during the episode.
     pub(super) impaired: BTreeSet<String>,
 }
 
@@ -55,13 +55,13 @@ pub(super) struct Episode {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
     pub(super) episodes: Vec<Episode>,
-    /// Isolated where any region is, else impaired where any is.
+    /// The cluster-wide periods: isolated if any region is isolated, and otherwise impaired if any region is impaired.
     pub(super) stretches: Vec<Stretch>,
-    /// Each region that fault lines name, in order of name.
+    /// The periods of each region that a fault line mentions, sorted by region name.
     pub(super) regions: Vec<(String, Vec<Stretch>)>,
 }
 
-/// What one fault line says.
+/// A parsed fault line.
 struct Line {
     at_ns: u64,
     begins: Option<String>,
@@ -111,7 +111,8 @@ impl Line {
 }
 
 impl Faults {
-    /// Reads the fault lines. `refused` are kinds that could not be done; the last line holds until `until_ns`.
+    /// Parses the fault lines. `refused` lists the kinds that could not be injected. The last line applies until
+    /// `until_ns`.
     pub(super) fn of(records: &[Record], refused: &BTreeSet<String>, until_ns: u64) -> Faults {
         let mut lines: Vec<Line> = records.iter().filter_map(Line::of).collect();
         lines.sort_by_key(|line| line.at_ns);
@@ -131,7 +132,7 @@ impl Faults {
     }
 }
 
-/// The times between lines that have a shade; neighbours of the same are one.
+/// Returns the shaded periods between lines, and merges adjacent periods of the same shade.
 fn stretches(
     lines: &[Line],
     until_ns: u64,
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_kind_leaves_nothing() {
+    fn refused_fault_is_not_shown() {
         let it = faults(&[
             fault(10 * MS, Some("clock-jump"), "begin", &[], &["a"]),
             fault(10 * MS + 5, Some("clock-jump"), "act", &[], &[]),

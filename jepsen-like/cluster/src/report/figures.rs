@@ -14,27 +14,27 @@ use super::{Gap, words};
 use crate::run::outcome::Figures;
 use crate::run::{Outcome, Round};
 
-/// Longest latency that figures tell apart, microseconds.
+/// The largest latency that the histograms record, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
-/// Gaps that are listed, at most: the longest.
+/// The maximum number of gaps to list. The longest are kept.
 const GAPS_MAX: usize = 10;
-/// Nodes whose use is listed, at most.
+/// The maximum number of nodes whose resource use is listed.
 const NODES_MAX: usize = 60;
-/// Rare paths that are listed, at most.
+/// The maximum number of rare code paths to list.
 const PROBES_MAX: usize = 200;
-/// Characters of a name, at most.
+/// The maximum length of a name, in characters.
 const NAME_MAX: usize = 80;
 
-/// What histories say beyond the outcome.
+/// Statistics from the histories that the outcome does not include.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Latencies of what was done, microseconds, by kind as in [`Figures::kind`].
+    /// The latencies of successful operations in microseconds, keyed by [`Figures::kind`].
     took: BTreeMap<String, Histogram<u64>>,
-    /// The most that each node used.
+    /// The peak resource use of each node.
     used: BTreeMap<String, PeakUsage>,
 }
 
-/// The most that a node used, and in which round.
+/// A node's peak resource use, and the round in which it occurred.
 #[derive(Debug, Default)]
 struct PeakUsage {
     memory: (u64, u32),
@@ -43,7 +43,7 @@ struct PeakUsage {
 }
 
 impl Tally {
-    /// Takes the lines of a round in.
+    /// Adds the records of a round.
     pub(super) fn take(&mut self, round: u32, records: &[Record]) {
         for record in records {
             if record.op == Op::Usage {
@@ -76,11 +76,11 @@ impl Tally {
         }
     }
 
-    /// Takes in what another one has.
+    /// Merges another tally into this one.
     pub(super) fn add(&mut self, other: Tally) {
         for (kind, histogram) in other.took {
             match self.took.entry(kind) {
-                // Equal bounds: nothing is beyond them.
+                // This cannot fail, because the histograms have the same bounds.
                 Entry::Occupied(mut it) => it.get_mut().add(histogram).unwrap_or_default(),
                 Entry::Vacant(it) => {
                     it.insert(histogram);
@@ -146,7 +146,7 @@ pub(super) fn operations(caption: &str, figures: &[Figures], tally: &Tally) -> S
     table("numbers", caption, &head, &rows)
 }
 
-/// The whole section.
+/// Renders the section with the summary tables.
 pub(super) fn section(outcome: &Outcome, shown: &Selection, gaps: &[Gap], tally: &Tally) -> String {
     let all: Vec<Figures> = outcome
         .rounds

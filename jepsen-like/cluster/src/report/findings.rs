@@ -12,27 +12,27 @@ use super::{timeline, words};
 use crate::run::Round;
 use crate::run::outcome::Finding;
 
-/// Characters of an explanation, at most; `verdict.json` has all of it.
+/// The maximum length of an explanation, in characters. `verdict.json` has the full text.
 const EXPLANATION_MAX: usize = 4_000;
-/// The same where there is no room for more than words.
+/// The maximum length of an explanation in a text-only finding.
 const BRIEF_MAX: usize = 500;
-/// Lines of a history that are listed, at most.
+/// The maximum number of history lines to list.
 const LINES_MAX: usize = 60;
-/// Characters of such a line, at most.
+/// The maximum length of a history line, in characters.
 const LINE_MAX: usize = 300;
-/// How the runner begins the explanation of a property that no checker could decide.
+/// The prefix of the explanation for a property that no checker could decide.
 const UNDECIDED: &str = "undecided";
-/// Bytes of a history that can be saved from the report, at most.
+/// The maximum size of a downloadable history excerpt, in bytes.
 const SAVED_MAX: usize = 64 << 10;
 
-/// A finding of a round, and what is needed to show it.
+/// A finding, and the context needed to render it.
 #[derive(Clone, Copy)]
 pub(super) struct Case<'a> {
     pub(super) round: &'a Round,
     /// Its position among the findings of the round.
     pub(super) at: usize,
     pub(super) finding: &'a Finding,
-    /// What links may lead to.
+    /// The available link targets.
     pub(super) shown: &'a Selection,
 }
 
@@ -57,12 +57,12 @@ impl Case<'_> {
     }
 }
 
-/// Whether no checker could decide it.
+/// Returns whether the checkers were unable to decide the property.
 pub(super) fn is_undecided(finding: &Finding) -> bool {
     finding.explanation.starts_with(UNDECIDED)
 }
 
-/// All of a finding.
+/// Renders a finding in full.
 pub(super) fn full(case: Case<'_>, history: &History, faults: &Faults, replay: &str) -> String {
     let mut out = format!("<article class=\"finding\">{}", case.heading());
     out += &format!(
@@ -90,7 +90,7 @@ pub(super) fn full(case: Case<'_>, history: &History, faults: &Faults, replay: &
     out + &again(case, replay) + "</article>"
 }
 
-/// A finding in words alone, and why.
+/// Renders a finding as text only. `why` explains why the details are omitted.
 pub(super) fn brief(case: Case<'_>, why: &str) -> String {
     let lines: Vec<String> = case.finding.lines.iter().map(ToString::to_string).collect();
     let lines = match lines.is_empty() {
@@ -107,7 +107,7 @@ pub(super) fn brief(case: Case<'_>, why: &str) -> String {
     )
 }
 
-/// The operations: drawn, as text, and to be saved.
+/// Renders the finding's operations as a timeline, as text and as a download.
 fn proof(case: Case<'_>, named: &[(usize, &Record)], faults: &Faults) -> String {
     let id = format!("{}-figure", case.id());
     let shown = named.len().min(timeline::OPERATIONS_MAX);
@@ -153,19 +153,19 @@ fn proof(case: Case<'_>, named: &[(usize, &Record)], faults: &Faults) -> String 
     )
 }
 
-/// The key of all operations, if it is one and the same.
+/// Returns the key if all operations have the same key.
 fn only_key<'a>(named: &[(usize, &'a Record)]) -> Option<&'a str> {
     let first = named.first()?.1.key.as_deref()?;
     let same = |it: &(usize, &Record)| it.1.key.as_deref() == Some(first);
     named.iter().all(same).then_some(first)
 }
 
-/// Lines as a history of their own, as many as may be saved; and how many those are.
+/// Serializes as many records as fit in a download. Returns the history excerpt and its number of records.
 fn jsonl(named: &[(usize, &Record)]) -> (Vec<u8>, usize) {
     let mut all = Vec::new();
     for (count, (_, record)) in named.iter().enumerate() {
         let mut writer = HistoryWriter::new(Vec::new());
-        // Writing to memory fails only for what has no form in JSON, and the record was read from JSON.
+        // Writing to memory fails only if a record cannot be serialized, and this record was parsed from JSON.
         let line = writer
             .append(record)
             .and_then(|()| writer.finish())
@@ -178,7 +178,7 @@ fn jsonl(named: &[(usize, &Record)]) -> (Vec<u8>, usize) {
     (all, named.len())
 }
 
-/// How to see it again.
+/// Renders the instructions for reproducing the finding.
 fn again(case: Case<'_>, replay: &str) -> String {
     let file = text(&case.round.history_name());
     format!(
@@ -190,7 +190,7 @@ fn again(case: Case<'_>, replay: &str) -> String {
     )
 }
 
-/// What any system takes as a part of a file's name.
+/// Converts a property name to a portable file name.
 fn file_name(property: &str) -> String {
     let plain = property.chars().take(40);
     plain

@@ -2,12 +2,12 @@
 
 use super::escape::{short, text};
 
-/// Characters of a command, at most.
+/// The maximum length of a command, in characters.
 const COMMAND_MAX: usize = 1_000;
 
 const STYLE: &str = include_str!("style.css");
 
-/// A whole document: nothing is loaded from anywhere, and no script would run.
+/// Renders a complete HTML document, which loads no resources and permits no scripts.
 pub fn page(title: &str, header: &str, main: &str, footer: &str) -> String {
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"/>\
@@ -19,7 +19,7 @@ pub fn page(title: &str, header: &str, main: &str, footer: &str) -> String {
     )
 }
 
-/// What kind of report this is, and links to its parts.
+/// Renders the header, with the kind of report and links to its sections.
 pub fn header(kind: &str, links: &str) -> String {
     format!(
         "<header><p class=\"brand\">Hansa <span>{}</span></p><nav aria-label=\"Sections\">{links}</nav></header>",
@@ -27,7 +27,7 @@ pub fn header(kind: &str, links: &str) -> String {
     )
 }
 
-/// Names and what they are, side by side.
+/// Renders a list of names and values.
 pub fn facts(facts: &[(&str, String)]) -> String {
     let shown = facts
         .iter()
@@ -35,7 +35,7 @@ pub fn facts(facts: &[(&str, String)]) -> String {
     format!("<dl class=\"facts\">{}</dl>", shown.collect::<String>())
 }
 
-/// The command that does it again.
+/// Renders the command that repeats the run.
 pub fn repeat(command: &str) -> String {
     format!(
         "<p class=\"replay\">Repeat it:</p><pre tabindex=\"0\" aria-label=\"Command that repeats the run\">{}</pre>",

@@ -61,7 +61,7 @@ fn escapes(content: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The links within a page lead somewhere.
+/// Asserts that every link within the page has a target.
 pub fn links_lead_somewhere(page: &str) {
     let after = |mark: &str| -> BTreeSet<&str> {
         let parts = page.split(mark).skip(1);

@@ -11,19 +11,19 @@ use super::shown::{Selection, most_wrong_first};
 use super::{Gap, Histories, coverage, figures, findings, frame, rounds, words};
 use crate::run::{Outcome, Round};
 
-/// Bytes of all that is behind the lines of rounds, at most; the page as a whole stays below twice as much.
+/// The maximum total size of the rounds' details, in bytes. The whole page stays below twice this size.
 const ROUNDS_BYTES_MAX: usize = 2_500_000;
-/// Bytes of all findings that are shown in full, at most.
+/// The maximum total size of the findings that are shown in full, in bytes.
 const FINDINGS_BYTES_MAX: usize = 1_200_000;
-/// Characters of a reason or a command, at most.
+/// The maximum length of a reason or command, in characters.
 const WORDS_MAX: usize = 1_000;
-/// Rounds that are named for a property, at most.
+/// The maximum number of rounds to list per property.
 const NAMED_MAX: usize = 12;
 
-/// Why something is not shown in full.
+/// The explanation for an item that is not shown in full.
 pub(super) const NO_ROOM: &str = "Omitted because the report reached its size limit.";
 
-/// What is written of the rounds as their histories are read, one after the other.
+/// The output that accumulates as each round's history is read.
 struct RenderedRounds<'a> {
     replay: &'a str,
     shown: Selection,
@@ -32,19 +32,19 @@ struct RenderedRounds<'a> {
     findings: Vec<String>,
     findings_room: ByteBudget,
     tally: Tally,
-    /// Rounds whose history could not be had.
+    /// The rounds whose history could not be loaded.
     unread: Vec<u32>,
 }
 
-/// What something has taken of the bytes that are there for it.
+/// Tracks how much of a section's size limit has been used.
 #[derive(Default)]
 struct ByteBudget {
     taken: usize,
 }
 
 impl ByteBudget {
-    /// The text, unless it would be more than `most` with all before it. Then nothing fits any more, so that a run with
-    /// a thousand findings is not drawn for nothing.
+    /// Renders the text and returns it, unless the total would exceed `most`. After the first overflow, nothing more is
+    /// rendered, which avoids wasted work in a run with many findings.
     fn fit(&mut self, most: usize, write: impl FnOnce() -> String) -> Option<String> {
         if self.taken >= most {
             return None;
@@ -55,7 +55,6 @@ impl ByteBudget {
     }
 }
 
-/// The page.
 pub(super) fn render(
     outcome: &Outcome,
     replay: &str,
@@ -238,7 +237,7 @@ fn verdict(outcome: &Outcome, written: &RenderedRounds<'_>) -> String {
     out + &not_done(outcome) + "</section>"
 }
 
-/// What is wrong, by property.
+/// Lists the failed checks by property.
 fn properties(outcome: &Outcome, shown: &Selection) -> String {
     let mut by_property: BTreeMap<(&str, bool), BTreeSet<u32>> = BTreeMap::new();
     for round in &outcome.rounds {
@@ -262,7 +261,7 @@ fn properties(outcome: &Outcome, shown: &Selection) -> String {
     format!("<ul class=\"wrong\">{}</ul>", items.concat())
 }
 
-/// Rounds by number, the first ones if there are many.
+/// Lists round numbers, truncated if there are many.
 fn named(rounds: impl ExactSizeIterator<Item = u32>, shown: &Selection) -> String {
     let more = match rounds.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),
@@ -302,7 +301,7 @@ fn facts(outcome: &Outcome, ok: u64, failed: u64, unknown: u64) -> String {
     frame::facts(&facts)
 }
 
-/// Kinds of fault that did not strike, with the reason.
+/// Lists the kinds of fault that were not injected, with the reasons.
 fn not_done(outcome: &Outcome) -> String {
     let mut out = String::new();
     let not_here = outcome.not_here();

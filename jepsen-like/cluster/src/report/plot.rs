@@ -4,15 +4,15 @@ use super::escape::{number, text};
 
 /// The width of a figure, in the units of its view box.
 pub const WIDTH: f64 = 760.0;
-/// Room for the values at the left.
+/// The left margin, which holds the axis labels.
 pub const LEFT: f64 = 58.0;
-/// Room at the right.
+/// The right margin.
 pub const RIGHT: f64 = 14.0;
 
-/// Ticks of 1, 2 and 5 of a logarithmic axis, at most.
+/// The maximum number of ticks at multiples of 1, 2 and 5 on a logarithmic axis.
 const LOG_TICKS_MAX: usize = 10;
 
-/// A whole SVG with its name and its description, for those who do not see it.
+/// Renders a complete SVG element, with a title and a description for screen readers.
 pub fn svg(
     class: &str,
     id: &str,
@@ -45,7 +45,7 @@ pub fn rule(y: f64, label: &str) -> String {
     )
 }
 
-/// From 0 up to `most` or a little more, in steps of 1, 2 or 5 times a power of ten; at most eight of them.
+/// Returns at most eight ticks from 0 to at least `most`, in steps of 1, 2 or 5 times a power of ten.
 pub fn ticks(most: f64) -> Vec<f64> {
     if !most.is_finite() || most <= 0.0 {
         return vec![0.0, 1.0];
@@ -65,7 +65,7 @@ pub fn power_of_ten(power: i32) -> String {
     time_label(10_u64.pow(power.clamp(0, 18) as u32))
 }
 
-/// Microseconds that are a multiple of their largest unit, as it stands at an axis.
+/// Formats microseconds as an axis label. The value must be a multiple of its largest unit.
 pub fn time_label(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} \u{b5}s"),
@@ -74,8 +74,8 @@ pub fn time_label(us: u64) -> String {
     }
 }
 
-/// Ticks of a logarithmic axis that holds both, at least 1: 1, 2 and 5 times the powers of ten, or only these where
-/// there would be many. At least two.
+/// Returns at least two ticks, none below 1, for a logarithmic axis that covers `low` and `high`. The ticks are 1, 2
+/// and 5 times the powers of ten, or only the powers of ten if there would be too many.
 pub fn log_ticks(low: f64, high: f64) -> Vec<f64> {
     let sane = |value: f64| match value.is_finite() {
         true => value.clamp(1.0, 1e15),
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_reach_over_the_most_and_are_few() {
+    fn ticks_cover_the_maximum_and_are_few() {
         assert_eq!(ticks(0.0), [0.0, 1.0]);
         assert_eq!(ticks(f64::NAN), [0.0, 1.0]);
         for most in [1e-9, 0.3, 1.0, 7.0, 59.0, 100.0, 123_456.0] {

@@ -13,14 +13,14 @@ use super::table::{row, table};
 use super::words;
 use crate::run::Round;
 
-/// Episodes of faults that are listed, at most.
+/// The maximum number of fault episodes to list.
 const EPISODES_MAX: usize = 40;
-/// Findings that the line of a round leads to, at most.
+/// The maximum number of findings that a round's summary line links to.
 const FINDINGS_MAX: usize = 20;
-/// Characters of a reason or of a list of regions, at most.
+/// The maximum length of a reason or a list of regions, in characters.
 const WORDS_MAX: usize = 160;
 
-/// A round with what is behind its line.
+/// Renders a round's summary line, with `inner` as its details.
 pub(super) fn whole(round: &Round, inner: &str) -> String {
     let class = if round.is_clean() { "good" } else { "bad" };
     format!(
@@ -31,7 +31,7 @@ pub(super) fn whole(round: &Round, inner: &str) -> String {
     )
 }
 
-/// What is behind the line of a round whose history is there.
+/// Renders the details of a round whose history is available.
 pub(super) fn inside(
     round: &Round,
     shown: &Selection,
@@ -50,7 +50,7 @@ pub(super) fn inside(
     out + &format!("<p>All of it: <a href=\"{file}\">{file}</a></p>")
 }
 
-/// The same when there is no history, or no room; `why` says so.
+/// Renders the details of a round whose history is missing or does not fit. `why` gives the reason.
 pub(super) fn without(round: &Round, shown: &Selection, why: &str) -> String {
     let file = text(&round.history_name());
     format!(
@@ -199,7 +199,7 @@ fn episodes(faults: &Faults) -> String {
     table("words", &caption, &head, &rows)
 }
 
-/// The faults of a round, as its history has them.
+/// Extracts a round's faults from its history.
 pub(super) fn faults(round: &Round, history: &History) -> Faults {
     let refused = round.not_here.keys().map(|it| it.name()).collect();
     Faults::of(&history.records, &refused, chart::span_ns(&history.records))

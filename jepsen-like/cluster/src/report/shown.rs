@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use super::escape::text;
 use crate::run::{Outcome, Round};
 
-/// Rounds that have a line of their own, at most: those that are not clean, then the first.
+/// The maximum number of rounds to list. Failed rounds take priority, and then earlier rounds.
 const ROUNDS_MAX: usize = 300;
-/// Findings that are shown, at most.
+/// The maximum number of findings to show.
 const FINDINGS_MAX: usize = 150;
 
 /// The rounds and findings that are shown.
 #[derive(Debug)]
 pub(super) struct Selection {
     rounds: BTreeSet<u32>,
-    /// Each with its position among the findings of its round.
+    /// Pairs of a round number and a finding's index in that round.
     findings: BTreeSet<(u32, usize)>,
 }
 
 impl Selection {
-    /// Of these rounds, the first ones.
+    /// Selects the rounds and findings with the highest priority.
     pub(super) fn of(outcome: &Outcome) -> Selection {
         let rounds = most_wrong_first(outcome);
         let findings = rounds
@@ -39,7 +39,7 @@ impl Selection {
         self.findings.contains(&(round, at))
     }
 
-    /// These words, as a link to the round if there is a place to go to.
+    /// Returns the text, linked to the round if the round is shown.
     pub(super) fn round(&self, number: u32, words: &str) -> String {
         match self.has_round(number) {
             true => format!("<a href=\"#round-{number}\">{}</a>", text(words)),
@@ -47,7 +47,7 @@ impl Selection {
         }
     }
 
-    /// These words, as a link to the finding if there is a place to go to.
+    /// Returns the text, linked to the finding if the finding is shown.
     pub(super) fn finding(&self, round: u32, at: usize, words: &str) -> String {
         match self.has_finding(round, at) {
             true => format!("<a href=\"#{}\">{}</a>", finding_id(round, at), text(words)),
@@ -61,7 +61,7 @@ pub(super) fn finding_id(round: u32, at: usize) -> String {
     format!("finding-{round}-{at}")
 }
 
-/// The order in which rounds get room.
+/// Sorts the rounds by their priority for space on the page.
 pub(super) fn most_wrong_first(outcome: &Outcome) -> Vec<&Round> {
     let mut rounds: Vec<&Round> = outcome.rounds.iter().collect();
     rounds.sort_by_key(|round| (round.is_clean(), round.number));

@@ -2,7 +2,8 @@
 
 use super::escape::text;
 
-/// A table that may be wider than a phone. Of class `words` it has them at the left, of class `numbers` at the right.
+/// Renders a table that may be wider than the screen. The class `words` aligns cells left, and `numbers` aligns them
+/// right.
 pub fn table(class: &str, caption: &str, head: &[&str], rows: &[String]) -> String {
     let head: String = head
         .iter()

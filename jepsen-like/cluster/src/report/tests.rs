@@ -1,4 +1,4 @@
-//! The report of runs that were, and of runs that hardly were.
+//! Tests the report on realistic runs and on empty or incomplete runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const LAYOUT: Layout = Layout {
 
 const REGIONS: [&str; 3] = ["eu-west", "us-east", "ap-south"];
 
-/// A line of a fault, as the runner writes it. A region `whole` hears everybody.
+/// Returns a fault line as the runner writes it. A `whole` region can reach all other regions.
 pub(super) fn fault(
     at_ns: u64,
     kind: Option<&str>,
@@ -43,7 +43,7 @@ pub(super) fn fault(
     record
 }
 
-/// A client operation that was done.
+/// Returns a successful client operation.
 pub(super) fn operation(process: u64, op: Op, level: Level, from_ns: u64, to_ns: u64) -> Record {
     let mut record = Record::invoked(process, op, "registers/k", level, from_ns);
     record.complete_ns = Some(to_ns);
@@ -127,7 +127,7 @@ fn faults(nemeses: &[Nemesis], until: Duration, random: &mut Random) -> Vec<Reco
     lines
 }
 
-/// A history as a cluster under faults leaves it: strong operations of cut regions fail or hang.
+/// Returns a realistic history under faults, in which strong operations fail or hang in partitioned regions.
 fn history(nemeses: &[Nemesis], seconds: u64, operations: usize, seed: u64) -> History {
     let mut random = Random::new(seed);
     let mut records = faults(nemeses, Duration::from_secs(seconds), &mut random);
@@ -227,7 +227,7 @@ fn page(outcome: &Outcome, gaps: &[Gap], histories: &Histories<'_>) -> String {
     page
 }
 
-/// Forty rounds with everything that a run can have.
+/// Returns a run of 40 rounds that uses every feature of the report.
 fn sample(operations_each: usize) -> (Outcome, BTreeMap<u32, History>) {
     let able = Nemesis::value_variants();
     let mut histories = BTreeMap::new();
@@ -271,7 +271,7 @@ fn sample(operations_each: usize) -> (Outcome, BTreeMap<u32, History>) {
     (outcome(rounds), histories)
 }
 
-/// A write that was acknowledged, others of every status around it, and what regions show at the end.
+/// Selects an acknowledged write, nearby operations of every status, and the regions' final reads.
 fn acknowledged_and_gone(history: &History) -> Vec<usize> {
     let all = || {
         let all = history.records.iter().enumerate();
@@ -289,7 +289,7 @@ fn acknowledged_and_gone(history: &History) -> Vec<usize> {
 }
 
 #[test]
-fn a_large_run_stays_within_its_bound_and_shows_all_that_is_wrong() {
+fn large_report_stays_within_its_size_limit_and_shows_all_failures() {
     let (outcome, histories) = sample(2_500);
     let gaps: Vec<Gap> = (0..30)
         .map(|at| gap(at, Level::Strong, 300 + u64::from(at) * 91))
@@ -308,14 +308,14 @@ fn a_large_run_stays_within_its_bound_and_shows_all_that_is_wrong() {
     assert_eq!(page.matches("<svg ").count(), 40 * 2 + 2);
     assert!(page.contains("install faketime"));
     assert!(!page.contains(page::NO_ROOM));
-    // Somebody wants to look at it.
+    // Save the report for manual inspection.
     if let Some(folder) = std::env::var_os("HANSA_REPORT_SAMPLE") {
         fs::write(Path::new(&folder).join(FILE), &page).unwrap();
     }
 }
 
 #[test]
-fn a_finding_can_be_saved_as_the_history_that_it_names() {
+fn finding_offers_its_history_excerpt_for_download() {
     use base64::Engine;
     let history = history(&[Nemesis::Kill], 5, 60, 1);
     let mut bad = round(0, &[Nemesis::Kill]);
@@ -333,7 +333,7 @@ fn a_finding_can_be_saved_as_the_history_that_it_names() {
 }
 
 #[test]
-fn what_is_in_keys_and_values_stays_text() {
+fn keys_and_values_are_escaped() {
     let evil = "</script><script>alert(\"1\")</script>&'\u{202e}\u{0}";
     let mut record = operation(1, Op::Put, Level::Strong, 10, 20_000);
     record.key = Some(evil.to_owned());
@@ -369,7 +369,7 @@ fn what_is_in_keys_and_values_stays_text() {
 }
 
 #[test]
-fn a_run_of_nothing_and_rounds_of_nothing_are_pages_too() {
+fn empty_runs_and_empty_rounds_render() {
     let nothing = page(&outcome(Vec::new()), &[], &|_| Ok(History::default()));
     assert!(nothing.contains("Nothing was run"));
     assert!(!nothing.contains("verdict good"));
@@ -398,7 +398,7 @@ fn a_run_of_nothing_and_rounds_of_nothing_are_pages_too() {
 }
 
 #[test]
-fn a_history_that_can_not_be_had_is_named_and_the_rest_is_there() {
+fn missing_history_is_reported_and_the_rest_renders() {
     let folder = tempfile::tempdir().unwrap();
     let mut bad = round(1, &[Nemesis::Kill]);
     bad.findings = vec![finding("durability", &[2])];
@@ -419,7 +419,7 @@ fn a_history_that_can_not_be_had_is_named_and_the_rest_is_there() {
 }
 
 #[test]
-fn however_much_is_wrong_the_page_stays_within_its_bound() {
+fn report_stays_within_its_size_limit_with_many_failures() {
     let large = "<".repeat(5_000);
     let mut history = history(&[Nemesis::Flapping], 6, 120, 5);
     for record in &mut history.records {
@@ -441,7 +441,7 @@ fn however_much_is_wrong_the_page_stays_within_its_bound() {
 }
 
 #[test]
-fn a_cell_is_green_only_where_its_fault_struck() {
+fn cell_is_green_only_if_its_fault_was_injected() {
     let mut idle = round(0, &[Nemesis::Kill]);
     idle.strikes.clear();
     let mut not_here = round(0, &[Nemesis::ClockJump]);
@@ -475,7 +475,7 @@ fn a_cell_is_green_only_where_its_fault_struck() {
 }
 
 #[test]
-fn the_check_of_markup_refuses_what_is_none() {
+fn markup_check_rejects_malformed_markup() {
     assert_eq!(well_formed("<p>a &amp; b<br/></p>"), Ok(()));
     for broken in [
         "<p>",

@@ -13,29 +13,29 @@ use super::faults::Faults;
 use super::plot::svg;
 use super::words;
 
-/// Operations that are drawn, at most; of more the first ones are.
+/// The maximum number of operations to draw. The first ones are kept.
 pub(super) const OPERATIONS_MAX: usize = 40;
-/// Characters of a label, at most.
+/// The maximum length of a label, in characters.
 const LABEL_MAX: usize = 46;
-/// Characters of a full description, at most.
+/// The maximum length of a full description, in characters.
 const DESCRIPTION_MAX: usize = 400;
 
 const WIDTH: f64 = 960.0;
 const LEFT: f64 = 112.0;
 const RIGHT: f64 = 16.0;
 const TOP: f64 = 26.0;
-/// A bar and the label above it.
+/// The height of a bar and the label above it.
 const ROW: f64 = 32.0;
 const BAR: f64 = 9.0;
-/// Room between lanes.
+/// The space between lanes.
 const LANE_GAP: f64 = 8.0;
 const BOTTOM: f64 = 28.0;
 /// Width of a character of a label, in the font of the labels.
 const CHARACTER: f64 = 6.1;
-/// Room that a moment on the time axis needs.
+/// The width that a label on the time axis needs.
 const TICK: f64 = 92.0;
 
-/// Draws operations, each with the number of its line. `id` is unlike that of any other figure on the page.
+/// Draws operations, each paired with its history line number. `id` must be unique on the page.
 pub(super) fn draw(id: &str, operations: &[(usize, &Record)], faults: &Faults) -> String {
     let shown = &operations[..operations.len().min(OPERATIONS_MAX)];
     let scale = Scale::new(shown);
@@ -73,9 +73,9 @@ pub(super) fn draw(id: &str, operations: &[(usize, &Record)], faults: &Faults) -
     )
 }
 
-/// Where moments are: room between them grows with the logarithm of the time between them.
+/// Maps times to positions. The distance between two events grows with the logarithm of the time between them.
 struct Scale {
-    /// Moments and their places, both growing; never empty.
+    /// Pairs of a time and its position, both increasing. Never empty.
     places: Vec<(u64, f64)>,
 }
 
@@ -102,7 +102,7 @@ impl Scale {
         }
     }
 
-    /// The place of a moment, evenly between its neighbours; at an edge when it is beyond.
+    /// Returns the position of a time by linear interpolation, clamped to the edges.
     fn x(&self, ns: u64) -> f64 {
         let after = self.places.partition_point(|(moment, _)| *moment <= ns);
         let Some(before) = after.checked_sub(1).map(|at| self.places[at]) else {
@@ -115,7 +115,8 @@ impl Scale {
         before.1 + (next.1 - before.1) * part
     }
 
-    /// Times of the moments that have room for one: the first in the round, all others since the first.
+    /// Draws the time labels that fit. The first is relative to the start of the round, and the others are relative to
+    /// the first.
     fn ticks(&self, y: f64) -> String {
         let mut out = String::new();
         let mut free = LEFT - 40.0;
@@ -161,7 +162,7 @@ impl<'a> Bar<'a> {
     fn new(line: usize, record: &'a Record, scale: &Scale, with_key: bool) -> Bar<'a> {
         let label = cut(&label(record, with_key), LABEL_MAX);
         let x = scale.x(record.invoke_ns);
-        // Without a reply it may take effect at any time: to the edge.
+        // An operation without a reply may take effect at any later time, so its bar extends to the edge.
         let end = record
             .complete_ns
             .map_or(WIDTH - RIGHT, |end| scale.x(end))
@@ -248,7 +249,7 @@ fn lane(process: u64, bars: &[Bar<'_>], y: f64, height: f64) -> String {
     out
 }
 
-/// The times of faults, as far as they lie between the operations.
+/// Shades the fault periods within the time range of the operations.
 fn shades(scale: &Scale, faults: &Faults, bottom: f64) -> String {
     let mut out = String::new();
     for it in &faults.stretches {
@@ -284,7 +285,7 @@ fn shades(scale: &Scale, faults: &Faults, bottom: f64) -> String {
     out
 }
 
-/// What an operation did, in a few words.
+/// Returns a short description of an operation.
 fn label(record: &Record, with_key: bool) -> String {
     let mut out = serde_json::to_value(record.op)
         .ok()
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_one_moment_are_figures_too() {
+    fn empty_and_single_instant_timelines_render() {
         for shown in [
             &[][..],
             &[(1, &operation(1, Op::Get, Level::Strong, 7, 7))][..],

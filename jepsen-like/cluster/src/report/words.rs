@@ -14,14 +14,14 @@ pub fn nanos(ns: u64) -> String {
     micros(ns / 1000)
 }
 
-/// A moment of a run, nanoseconds since its start: seconds with three decimals.
+/// Formats nanoseconds since the start of a run as seconds with three decimals.
 pub fn moment(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / 1e9)
 }
 
 /// A long duration in seconds: `42 s`, `5 min 3 s`, `2 h 10 min`.
 pub fn long(seconds: f64) -> String {
-    // Negative and what is no number becomes 0.
+    // Negative values and NaN become 0.
     let whole = seconds.round() as u64;
     match whole {
         0..120 => format!("{whole} s"),
@@ -45,13 +45,13 @@ pub fn bytes(size: u64) -> String {
     format!("{} TiB", digits(value))
 }
 
-/// A count with its thousands apart.
+/// Formats a count with thousands separators.
 pub fn count(number: u64) -> String {
     let plain = number.to_string();
     let mut out = String::new();
     for (at, digit) in plain.char_indices() {
         if at > 0 && (plain.len() - at).is_multiple_of(3) {
-            // A narrow space that no line breaks at.
+            // A narrow no-break space.
             out.push('\u{202f}');
         }
         out.push(digit);
@@ -65,7 +65,7 @@ pub fn plural(number: u64, one: &str) -> String {
     format!("{} {one}{s}", count(number))
 }
 
-/// Three digits that count.
+/// Formats a value with three significant digits.
 fn digits(value: f64) -> String {
     match value {
         v if v < 10.0 => format!("{v:.2}"),

@@ -10,14 +10,14 @@ use hansa_jepsen_check::workload::{Intent, Levels, REGISTERS};
 use super::outcome::Finding;
 use crate::target::{RunClock, Target, TargetClient};
 
-/// The first process of these operations; those of a run's clients are below it.
+/// The first process number for these operations. The load's clients have lower numbers.
 const PROCESS: u64 = 900_000;
 
-/// Writes and reads one register at every level of the round at every node that is whole, and says what was not
-/// served. The operations belong to the history.
+/// Writes and reads a register at each of the round's levels on every undamaged node. Returns the history records, and
+/// findings for the operations that were not served.
 ///
 /// # Errors
-/// When a client can not be made.
+/// Fails if a client cannot be created.
 pub(super) async fn serve<T: Target>(
     target: &T,
     levels: Levels,
@@ -33,8 +33,8 @@ pub(super) async fn serve<T: Target>(
         for level in asked(levels) {
             let key = format!("{REGISTERS}/{prefix}after-{node}-{level:?}");
             for (op, value) in [(Op::Put, Some("healed")), (Op::Get, None)] {
-                // A write has a request id, so that the client may ask again over a new connection when it finds that a
-                // fault broke the old one.
+                // The write has a request ID, so that the client can retry on a new connection if a fault broke the old
+                // one.
                 let value = value.map(|text| Datum::Text(text.to_owned()));
                 let intent = Intent::plain(op, &key, value, *level);
                 let done = client.perform(&intent, clock, deadline);

@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 
 use super::Options;
 
-/// Kinds of fault composed in one round, at most.
+/// The maximum number of fault kinds that one round combines.
 const COMPOSED_MAX: u64 = 3;
 
-/// What one round does.
+/// The workload, levels and faults of one round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cell {
-    /// What clients do.
+    /// The clients' workload.
     pub workload: Workload,
-    /// At which levels.
+    /// The consistency levels of the operations.
     pub levels: Levels,
-    /// The kinds of fault that strike.
+    /// The kinds of fault to inject.
     pub nemeses: Vec<Nemesis>,
 }
 
 impl Cell {
-    /// Whether a disk may lose what it had synced.
+    /// Returns whether a fault of this cell can destroy synced data.
     #[must_use]
     pub fn destroys(&self) -> bool {
         self.nemeses.iter().any(|nemesis| nemesis.destroys())
     }
 
-    /// One line for people.
+    /// Returns a one-line description.
     #[must_use]
     pub fn describe(&self) -> String {
         let nemeses: Vec<String> = self.nemeses.iter().map(|it| it.name()).collect();
@@ -43,7 +43,7 @@ impl Cell {
     }
 }
 
-/// Deals the cells of a run: every workload, level and kind of fault comes up before any comes up again.
+/// Deals the cells of a run. Every workload, level and kind of fault is used once before any is repeated.
 #[derive(Debug)]
 pub struct Deck {
     random: Random,
@@ -66,7 +66,7 @@ impl Deck {
         }
     }
 
-    /// The next cells, without taking them; they end with the first that destroys a disk.
+    /// Returns the next cells without consuming them, up to the first cell that destroys a disk.
     pub fn upcoming(&mut self, count: usize) -> Vec<Cell> {
         while self.upcoming.len() < count {
             let cell = self.make();
@@ -95,10 +95,10 @@ impl Deck {
             .collect();
         nemeses.sort();
         nemeses.dedup();
-        // One disk may be destroyed in one way: two ways on one node are more than an operator is promised.
+        // Keep at most one destructive fault, because the guarantees do not cover two on the same node.
         let mut destroyed = false;
         nemeses.retain(|it| !it.destroys() || !std::mem::replace(&mut destroyed, true));
-        // Without a fault, or with nothing but faults.
+        // `Calm` cannot be combined with other faults.
         if nemeses.len() > 1 {
             nemeses.retain(|nemesis| *nemesis != Nemesis::Calm);
         }
@@ -113,7 +113,7 @@ impl Deck {
     }
 }
 
-/// Things that come up in random order, each once before any comes again.
+/// Yields items in random order, each once before any is repeated.
 #[derive(Debug)]
 struct ShuffledDeck<T> {
     all: Vec<T>,

@@ -16,15 +16,15 @@ use hansa_jepsen_check::nemesis::NodeIndex;
 /// A disk that was destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Loss {
-    /// Whose it was.
+    /// The node that lost the disk.
     pub(super) node: NodeIndex,
-    /// What the node acknowledged before is elsewhere, nanoseconds of the run.
+    /// Writes that the node acknowledged before this time were replicated. In nanoseconds of run time.
     pub(super) shipped_before_ns: u64,
-    /// When it was destroyed, nanoseconds of the run.
+    /// When the disk was destroyed, in nanoseconds of run time.
     pub(super) when_ns: u64,
 }
 
-/// Forgives what was lost with the disk of the node of this name.
+/// Marks the writes that may have been lost with the named node's disk.
 pub(super) fn disk_lost(records: &mut [Record], node: &str, loss: &Loss) {
     let lost_at = |record: &Record| {
         let done = record.complete_ns.unwrap_or(u64::MAX);
@@ -43,7 +43,7 @@ pub(super) fn disk_lost(records: &mut [Record], node: &str, loss: &Loss) {
             keys.extend(history::keys(std::slice::from_ref(&*record)));
         }
     }
-    // Whoever was shown such a write has seen what may be gone.
+    // A client that read such a write has seen data that may be gone, so its session guarantees do not apply.
     for record in records.iter_mut().filter(|record| record.op.is_client()) {
         if lost_at(record) && keys.iter().any(|key| record.tells_of(key)) {
             record.session = None;
@@ -51,7 +51,7 @@ pub(super) fn disk_lost(records: &mut [Record], node: &str, loss: &Loss) {
     }
 }
 
-/// The node whose disk has it: the one that did the work, when that was not the one asked.
+/// Returns the node that executed an operation, which differs from the contacted node if the request was forwarded.
 fn served_at(record: &Record) -> Option<&str> {
     let forwarded = record.receipt.as_ref().map(|it| &it["forwarded_to"]);
     let forwarded = forwarded.and_then(|it| it.as_str());
@@ -72,7 +72,7 @@ mod tests {
         when_ns: 15 * SECOND,
     };
 
-    /// A write that node `n1` acknowledged at a moment, nanoseconds.
+    /// Returns a write that node `n1` acknowledged at `done_ns`.
     fn write(done_ns: u64) -> Record {
         Record {
             session: Some("s1".to_owned()),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_lost_disk_alone_held_in_the_window_is_forgiven() {
+    fn only_unreplicated_writes_in_the_loss_window_are_forgiven() {
         assert!(forgiven(|_| {}));
         assert!(forgiven(|it| it.level = Some(Level::Eventual)));
         assert!(!forgiven(|it| it.level = Some(Level::Strong)));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_outside_of_the_window_must_be_there() {
+    fn writes_acknowledged_outside_the_loss_window_must_survive() {
         assert!(
             !forgiven(|it| *it = write(10 * SECOND - 1)),
             "it was shipped"
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_shown_a_forgiven_write_loses_its_session_and_nobody_else() {
+    fn only_reads_of_a_forgiven_write_are_removed_from_their_session() {
         let read = |node: &str, key: &str| Record {
             op: Op::Get,
             node: Some(node.to_owned()),

@@ -8,26 +8,26 @@ use hansa_jepsen_check::history::events::UsageEvent;
 use super::load::RoundState;
 use crate::target::{RunClock, Target, Usage};
 
-/// Between two measurements. A node is stopped or killed for longer than this, so none is missed for long.
+/// The sampling interval. Faults stop a node for longer than this, so no node is missed for long.
 const EVERY: Duration = Duration::from_secs(1);
-/// Measurements in a round, at most: a long one is measured less often.
+/// The maximum number of samples per round. Long rounds are sampled less often.
 const SAMPLES_MAX: u32 = 300;
 
-/// When to measure.
+/// The sampling schedule.
 pub(super) struct Gauge {
     every: Duration,
     due: Duration,
 }
 
 impl Gauge {
-    /// For a load of this length.
+    /// Creates the schedule for a load of this duration.
     pub(super) fn new(until: Duration) -> Gauge {
         let every = EVERY.max(until / SAMPLES_MAX);
         Gauge { every, due: every }
     }
 
-    /// Waits until so much of the round is over, and measures whenever it is due meanwhile. What was missed while
-    /// something else took its time is measured once.
+    /// Waits until the given time in the round, and takes samples as they become due. Several overdue samples are
+    /// replaced by one.
     pub(super) async fn wait<T: Target>(
         &mut self,
         target: &mut T,
@@ -52,7 +52,7 @@ impl Gauge {
     }
 }
 
-/// What every running node uses now, as lines of the history.
+/// Returns the current resource use of every running node, as history records.
 pub(super) async fn measure<T: Target>(target: &mut T, clock: RunClock) -> Vec<Record> {
     let used = target.usage().await;
     let line = |(at, used): (usize, Usage)| {
@@ -61,7 +61,7 @@ pub(super) async fn measure<T: Target>(target: &mut T, clock: RunClock) -> Vec<R
             disk: used.disk,
             files: used.files,
         };
-        // One process records them all, one after the other.
+        // All records belong to one process, so their times must differ.
         event.record(&target.node_name(used.node), clock.now_ns() + at as u64)
     };
     used.into_iter().enumerate().map(line).collect()

@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use super::Options;
 use crate::target::{REPEAT_PERMILLE, RunClock, Target, TargetClient};
 
-/// How often a client moves to another node when its workload does not say, permille per operation.
+/// The default probability that a client moves to another node, in thousandths per operation.
 const HOP_PERMILLE: u64 = 50;
 
-/// What all clients of a round share.
+/// The state that all clients of a round share.
 pub(super) struct RoundState {
     pub(super) records: Mutex<Vec<Record>>,
     generator: Mutex<Generator>,
@@ -51,27 +51,27 @@ impl RoundState {
         }
     }
 
-    /// Takes a line of the history.
+    /// Appends a record to the history.
     pub(super) fn record(&self, record: Record) {
         lock(&self.generator).seen(&record);
         lock(&self.records).push(record);
     }
 
-    /// All lines so far; none are left.
+    /// Removes and returns all records so far.
     pub(super) fn take(&self) -> Vec<Record> {
         std::mem::take(&mut *lock(&self.records))
     }
 }
 
-/// A panic of a task that held the lock is a failure of the run in any case.
+/// Locks a mutex. Ignores poisoning, because a panic has already failed the run.
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts the clients; they end by themselves when the load is over.
+/// Starts the clients, which stop when the load ends.
 ///
 /// # Errors
-/// When a client can not be made.
+/// Fails if a client cannot be created.
 pub(super) fn start<T: Target>(
     target: &T,
     desk: &Arc<RoundState>,

@@ -23,77 +23,76 @@ mod stages;
 
 pub use list::all;
 
-/// The load of a round: time for two or three faults of a kind.
+/// The duration of a round's load, which allows two or three faults of each kind.
 const ROUND: Duration = Duration::from_secs(10);
-/// An operation is given up after this.
+/// The timeout of an operation.
 const DEADLINE: Duration = Duration::from_millis(2_500);
-/// How long after healing everything must be quiet and equal. A whole cluster takes less than 10 s on a busy machine; a
-/// broken one never settles, and is waited for in every round.
+/// How long after healing the replicas may take to converge. A correct cluster needs less than 10 s on a busy machine. A broken
+/// cluster may never converge, which costs this time in every round.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Rounds for a rule of which it is proved that no run can tell: enough to see that the proof is not plainly wrong.
+/// The number of rounds for a mutant that is proved undetectable. They serve as a sanity check of the proof.
 const PROVED_ROUNDS_MAX: u32 = 3;
 
-/// A broken rule, and the rounds to look for it in.
+/// A mutant and the kind of round that should detect it.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Its name, as the binary knows it.
+    /// The mutant's name in the binary.
     pub name: String,
-    /// What clients do and which faults strike. All kinds of fault strike in every round.
+    /// The workload and faults. Every round injects all the listed kinds of fault.
     pub cell: Cell,
-    /// Where a plan drawn from the seed would hardly ever bring it about: what is done when instead, of the kinds of the
-    /// cell and no others, and which operations clients do meanwhile.
+    /// A fixed fault sequence and workload, for a mutant that random plans rarely expose. The sequence uses exactly the cell's kinds
+    /// of fault.
     pub stage: Option<(Vec<Planned>, Recipe)>,
-    /// Clients that begin at each node.
+    /// The number of clients that start at each node.
     pub clients: usize,
-    /// Longest pause of a client between two operations.
+    /// The maximum pause between two operations of a client.
     pub think: Duration,
-    /// How much longer every sync takes throughout, milliseconds: the power then goes between a write and its sync.
+    /// The delay added to every sync, in milliseconds, so that power cuts fall between a write and its sync.
     pub slow_ms: u64,
-    /// Whether the power goes with every kill, in the middle of a sync too: every kill has to be part of a power cut.
+    /// Whether every kill also cuts the power, even during a sync. If so, every kill in the plan must be part of a power cut.
     pub cuts: bool,
-    /// Why no run can tell, when that is proved: a title in `docs/internals/mutants.md`.
+    /// For a mutant that is proved undetectable, the title of the proof in `docs/internals/mutants.md`.
     pub equivalent: Option<&'static str>,
     /// Whether a name on the disks is durable only when its directory is synced, which is all that POSIX promises.
     pub strict_names: bool,
 }
 
-/// Where rounds are tried, and how many.
+/// The settings of a mutation test.
 #[derive(Clone, Debug)]
 pub struct Trial {
     /// A `hansa` built with feature `mutants`.
     pub program: PathBuf,
-    /// Histories and verdicts go to `RULE/broken` and `RULE/whole` in it.
+    /// The output directory. Histories and verdicts go to its subdirectories `RULE/broken` and `RULE/whole`.
     pub folder: PathBuf,
-    /// Everything that varies is drawn from it.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Rounds for each rule at most.
+    /// The maximum number of rounds per mutant.
     pub rounds: u32,
 }
 
-/// What came of a search.
+/// The result of testing one mutant.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    /// Rounds played with the rule broken, the telling one included.
+    /// The number of rounds with the mutant enabled, including the round that detected it.
     pub rounds: u32,
-    /// The property that told, and what else the same round violated; empty when none did.
+    /// The properties that the detecting round violated. Empty if the mutant was not detected.
     pub by: Vec<String>,
-    /// What was wrong in rounds with all rules in force.
+    /// The findings of the control rounds, which run without the mutant.
     pub control: Vec<Finding>,
-    /// What this machine does not permit.
+    /// The reason why this machine cannot run the test, if any.
     pub not_here: Option<String>,
 }
 
-/// What a round showed.
 enum RoundResult {
     Findings(Vec<Finding>),
     NotHere(String),
 }
 
-/// The rules that the binary can break.
+/// Returns the names of the mutants in a binary.
 ///
 /// # Errors
-/// When it can not be run, or is not built with feature `mutants`; says how to build it.
+/// Fails if the binary cannot be run or lacks the `mutants` feature. The error explains how to build it.
 pub fn known_to(program: &Path) -> anyhow::Result<Vec<String>> {
     let asked = std::process::Command::new(program)
         .arg("serve")
@@ -137,11 +136,11 @@ pub fn check(known: &[String]) -> anyhow::Result<()> {
 }
 
 impl Candidate {
-    /// Plays rounds with the rule broken until a checker tells. That counts only when the same round with all rules in
-    /// force is clean.
+    /// Runs rounds with the mutant until a checker detects it. A detection counts only if the same round is clean without the
+    /// mutant.
     ///
     /// # Errors
-    /// When a file can not be written, or a cluster with all rules in force not be started.
+    /// Fails if a file cannot be written, or a cluster without the mutant cannot be started.
     pub async fn search(&self, trial: &Trial) -> anyhow::Result<Search> {
         let mut search = Search::default();
         let mut broken = MutantRunner::new(self, trial, true)?;
@@ -170,7 +169,7 @@ impl Candidate {
             }
         }
         if search.rounds == most && search.by.is_empty() && search.control.is_empty() {
-            // What escapes must at least have had a control that is clean.
+            // Run one control round even for an undetected mutant, to check that the setup works.
             if let RoundResult::Findings(control) = whole.play(0).await? {
                 search.control = control;
             }
@@ -179,7 +178,8 @@ impl Candidate {
     }
 }
 
-/// The properties, each once, the first first; last that the cluster does not settle, which follows from others.
+/// Returns the distinct violated properties in order. A failure to settle comes last, because it usually follows from another
+/// violation.
 fn properties(mut findings: Vec<Finding>) -> Vec<String> {
     findings.sort_by_key(|it| it.property == "settles");
     let mut properties: Vec<String> = Vec::new();
@@ -191,7 +191,7 @@ fn properties(mut findings: Vec<Finding>) -> Vec<String> {
     properties
 }
 
-/// Plays rounds of one candidate, with its rule broken or with all in force.
+/// Runs the rounds of one candidate, with or without its mutant.
 struct MutantRunner<'a> {
     candidate: &'a Candidate,
     breaks: bool,
@@ -289,7 +289,7 @@ impl<'a> MutantRunner<'a> {
         round::play_plan(options, number, cell, ROUND, plan, *recipe, random, target).await
     }
 
-    /// A cluster that does not start shows that a rule is broken, unless none is.
+    /// Treats a failed startup as a detection if the mutant is enabled, and as an error otherwise.
     fn not_started(&self, error: &anyhow::Error) -> anyhow::Result<RoundResult> {
         if let Some(Refused::NotHere(why)) = error.downcast_ref() {
             return Ok(RoundResult::NotHere(why.clone()));

@@ -17,26 +17,26 @@ use serde::{Deserialize, Serialize};
 use super::strikes::InjectedFaults;
 use super::{Cell, Layout, Options};
 
-/// Longest latency that figures tell apart, microseconds.
+/// The largest latency that the histograms record, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
 /// The name of the file.
 pub const VERDICT: &str = "verdict.json";
 
-/// Gaps of a round that are kept, the longest ones.
+/// The number of gaps to keep per round. The longest are kept.
 pub const GAPS_KEPT: usize = 8;
 
-/// Fewer operations of a kind than this tell nothing.
+/// The minimum number of attempts before a lack of successes counts as a finding.
 const FLOOR_ASKED: u64 = 30;
 
-/// Something that is wrong.
+/// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The property.
     pub property: String,
-    /// What was seen, and what was promised.
+    /// The observed behavior, and the guarantee that it violates.
     pub explanation: String,
-    /// The lines of the history that prove it, from 1.
+    /// The history lines that prove the violation, numbered from 1.
     pub lines: Vec<usize>,
 }
 
@@ -50,20 +50,20 @@ impl Finding {
     }
 }
 
-/// Figures of the operations of one kind.
+/// Statistics for one kind of operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Figures {
     /// `LEVEL read` or `LEVEL write`.
     pub kind: String,
-    /// Done.
+    /// The number of successful operations.
     pub ok: u64,
-    /// Refused: nothing was applied.
+    /// The number of operations that were rejected and not applied.
     pub failed: u64,
-    /// Of unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
-    /// Median latency of those that were done, microseconds.
+    /// The median latency of the successful operations, in microseconds.
     pub p50_us: u64,
-    /// Ninety-ninth percentile.
+    /// The 99th percentile of the same latencies.
     pub p99_us: u64,
 }
 
@@ -72,30 +72,30 @@ pub struct Figures {
 pub struct Round {
     /// Its number in the run, from 0.
     pub number: u32,
-    /// What it did.
+    /// The round's workload, levels and faults.
     pub cell: Cell,
-    /// Regions and nodes of each.
+    /// The number of regions and of nodes per region.
     pub layout: Layout,
-    /// How long clients acted, milliseconds.
+    /// The duration of the load, in milliseconds.
     #[serde(default)]
     pub load_ms: u64,
-    /// How often each kind of fault struck and did what it is about.
+    /// How often each kind of fault was injected and took effect.
     pub strikes: BTreeMap<Nemesis, u64>,
-    /// How often each kind of fault was brought about and did nothing: a process was dead already, a power cut found
-    /// nothing unsynced.
+    /// How often each kind of fault was injected without effect, for example because the process was already dead or a
+    /// power cut found no unsynced data.
     #[serde(default)]
     pub vain: BTreeMap<Nemesis, u64>,
-    /// Kinds of fault that this machine or engine can not do, and what would be needed.
+    /// The kinds of fault that this machine or engine does not support, each with its missing prerequisite.
     pub not_here: BTreeMap<Nemesis, String>,
-    /// Time from healing until everything was quiet and equal; `None` when it never was.
+    /// The time from healing until the replicas were idle and equal, or `None` if they never were.
     pub settled_ms: Option<u64>,
     /// Client operations, by kind.
     pub figures: Vec<Figures>,
-    /// The longest times in which a level was tried and not served although it had to be; at most [`GAPS_KEPT`].
+    /// The longest periods in which a level was required to be available but served no request. At most [`GAPS_KEPT`].
     pub gaps: Vec<Gap>,
     /// Properties that were proved to hold.
     pub held: Vec<String>,
-    /// What is wrong, undecided properties included.
+    /// The failed checks, including undecided properties.
     pub findings: Vec<Finding>,
 }
 
@@ -120,14 +120,14 @@ impl Round {
         }
     }
 
-    /// Notes processes that ended although nobody ended them, or otherwise than they should.
+    /// Adds findings for processes that exited unexpectedly or incorrectly.
     pub(super) fn ended(&mut self, wrong: Vec<String>) {
         let found = wrong.into_iter();
         self.findings
             .extend(found.map(|what| Finding::new("process_ended", what)));
     }
 
-    /// Whether nothing is wrong.
+    /// Returns whether the round has no findings.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.findings.is_empty()
@@ -162,8 +162,8 @@ impl Round {
     }
 }
 
-/// Kinds of operations that were asked for again and again and never done: a cluster that refuses everything keeps
-/// every other promise.
+/// Reports the kinds of operation that never succeeded despite many attempts. Without this check, a cluster that
+/// rejects everything would pass.
 fn idle(figures: &[Figures]) -> Vec<Finding> {
     let asked = |it: &Figures| it.ok + it.failed + it.unknown;
     let never = figures
@@ -191,7 +191,7 @@ fn figures(records: &[Record]) -> Vec<Figures> {
                 kind.0.ok += 1;
                 kind.1.push((end - record.invoke_ns.min(end)) / 1000);
             }
-            // A condition that did not hold was served.
+            // A failed condition counts as a served request.
             Status::Fail if record.is_refused() => kind.0.ok += 1,
             Status::Fail => kind.0.failed += 1,
             Status::Info => kind.0.unknown += 1,
@@ -225,19 +225,19 @@ fn percentiles(took_us: &[u64]) -> (u64, u64) {
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// What was asked for, by option of the command line, without the time and the folder.
+    /// The command-line options by name, except the duration and the output directory.
     #[serde(default)]
     pub asked: BTreeMap<String, String>,
     /// How long it took, seconds.
     pub seconds: f64,
-    /// How many rounds were wanted within that time; 0 for any number.
+    /// The target number of rounds, or 0 for no target.
     #[serde(default)]
     pub wanted: u32,
     /// Its rounds.
     pub rounds: Vec<Round>,
     /// How often rare paths were taken.
     pub probes: BTreeMap<String, u64>,
-    /// Empty, since every kind of fault can be played. Programs that read `verdict.json` count on the field.
+    /// Always empty, because every kind of fault is applicable. Kept for programs that read `verdict.json`.
     pub not_applicable: BTreeMap<Nemesis, String>,
 }
 
@@ -260,8 +260,8 @@ impl Outcome {
         }
     }
 
-    /// Whether a run that is asked for with these options is this one, taken up again: what was proved in its rounds
-    /// would be claimed for others else.
+    /// Checks that a run with these options may resume this run. With different options, the verdict would claim
+    /// results for configurations that were not tested.
     ///
     /// # Errors
     /// Names every option that differs, and both values.
@@ -299,13 +299,13 @@ impl Outcome {
         self.rounds.push(round);
     }
 
-    /// Whether there was a round and nothing is wrong in any.
+    /// Returns whether the run has at least one round and all its rounds are clean.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         !self.rounds.is_empty() && self.rounds.iter().all(Round::is_clean)
     }
 
-    /// Kinds of fault that could not be done here, with the reason.
+    /// Returns the kinds of fault that this machine does not support, with the reasons.
     #[must_use]
     pub fn not_here(&self) -> BTreeMap<Nemesis, String> {
         let all = self.rounds.iter().flat_map(|round| &round.not_here);
@@ -327,7 +327,7 @@ impl Outcome {
         longest.into_values().collect()
     }
 
-    /// Client operations: done, refused, of unknown outcome.
+    /// Returns the numbers of successful, rejected and unknown client operations.
     #[must_use]
     pub fn operations(&self) -> (u64, u64, u64) {
         let all = self.rounds.iter().flat_map(|round| &round.figures);
@@ -339,7 +339,7 @@ impl Outcome {
     /// Reads `verdict.json` of an earlier run from a folder; `None` when there is none.
     ///
     /// # Errors
-    /// When it can not be read or is none.
+    /// Fails if the file cannot be read or parsed.
     pub fn read(folder: &Path) -> anyhow::Result<Option<Outcome>> {
         let path = folder.join(VERDICT);
         let text = match fs::read(&path) {
@@ -358,12 +358,12 @@ impl Outcome {
     /// Writes `verdict.json` into a folder.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// When it cannot be written.
     pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
         let path = folder.join(VERDICT);
         let text = serde_json::to_string_pretty(self)?;
         let failed = || format!("cannot write {}", path.display());
-        // In whole or not at all: a run that is interrupted is taken up from it.
+        // Replace the file atomically, because an interrupted run resumes from it.
         let fresh = folder.join("verdict.json.new");
         fs::write(&fresh, text).with_context(failed)?;
         fs::rename(&fresh, &path).with_context(failed)

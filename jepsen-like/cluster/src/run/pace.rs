@@ -4,19 +4,17 @@ use std::time::Duration;
 
 use super::Options;
 
-/// What a round takes beside its load before any was played: healing, reading, judging, and its part of a cluster's
-/// start.
+/// The initial estimate of a round's overhead: healing, final reads, checking, and its share of the cluster's startup.
 const BESIDE: Duration = Duration::from_secs(2);
-/// The load of a round is at least such a part of what was asked for.
+/// A load is shortened by at most this factor.
 const SHORTEST: u32 = 4;
-/// So many rounds more than wanted are aimed at, percent: the last ones may take longer than those before.
+/// Aim for this percentage of extra rounds, because later rounds may take longer than earlier ones.
 const SPARE_PERCENT: u32 = 10;
 
-/// The lengths of loads.
+/// Chooses the duration of each load.
 ///
-/// Before each round the time that is left is divided by the rounds that are missing; what rounds have taken beside
-/// their loads until now is taken off. So a slower machine has shorter loads and not fewer rounds, and nothing of what
-/// follows a load is left out.
+/// Before each round, the remaining time is divided by the remaining rounds, and the average overhead so far is
+/// subtracted. A slower machine therefore gets shorter loads instead of fewer rounds, and no check is skipped.
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
     round: Duration,
@@ -38,7 +36,7 @@ impl Pace {
         }
     }
 
-    /// The load of the round that begins now, so long after the run began.
+    /// Returns the load duration for a round that begins `elapsed` after the start of the run.
     pub(super) fn load(&self, elapsed: Duration) -> Duration {
         let Some(missing) = self.aim.checked_sub(self.done).filter(|it| *it > 0) else {
             return self.round;
@@ -52,7 +50,7 @@ impl Pace {
         load.clamp(self.round / SHORTEST, self.round)
     }
 
-    /// A round of this load was played.
+    /// Records a finished round and the duration of its load.
     pub(super) fn played(&mut self, load: Duration) {
         self.done += 1;
         self.loads += load;
@@ -64,8 +62,8 @@ mod tests {
     use super::super::tests::options;
     use super::*;
 
-    /// Plays a run of 300 s of which 30 rounds are wanted, each of which takes so long beside its load, and every sixth a
-    /// cluster's start more; how many rounds there are, and the shortest and longest load.
+    /// Simulates a run of 300 s. Each round has `beside` seconds of overhead, and every sixth round adds `start` seconds.
+    /// Returns the number of rounds, and the shortest and longest load.
     fn rounds(beside: f64, start: f64, wanted: u32) -> (u32, f64, f64) {
         let options = Options {
             time: Duration::from_secs(300),
@@ -107,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_number_is_wanted_loads_are_as_long_as_asked_for() {
+    fn loads_keep_their_full_duration_without_a_target_number_of_rounds() {
         let (count, shortest, longest) = rounds(6.0, 6.0, 0);
         assert!(count < 30, "{count}");
         assert!((shortest - 8.0).abs() < 1e-9 && (longest - 8.0).abs() < 1e-9);

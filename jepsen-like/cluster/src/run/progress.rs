@@ -2,7 +2,7 @@
 
 use super::{Outcome, Round};
 
-/// One line about a round, and one about each thing that is wrong in it.
+/// Formats a round as one line, plus a line for each finding.
 #[must_use]
 pub fn line(round: &Round) -> String {
     let (mut ok, mut failed, mut unknown) = (0, 0, 0);
@@ -76,7 +76,7 @@ pub fn closing(outcome: &Outcome) -> String {
     for (kind, why) in outcome.not_here() {
         text += &format!("not done here: {}: {why}\n", kind.name());
     }
-    // The end of a long output is often all that is kept of it.
+    // Repeat the first failure, because logs often keep only the end of a long output.
     if let Some(first) = outcome.rounds.iter().find(|it| !it.is_clean()) {
         text += &format!("the first round that is not clean:\n{}\n", line(first));
     }

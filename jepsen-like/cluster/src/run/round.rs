@@ -18,14 +18,14 @@ use super::strikes::{self, InjectedFaults};
 use super::{Cell, Options, afterwards, forgive, gauge, random_of};
 use crate::target::{RunClock, Target};
 
-/// How long reading the final state may take, all keys and nodes together. It takes a second or two; a loaded machine,
-/// or several nodes that do not answer, take longer.
+/// The timeout for reading the final state of all keys on all nodes. It normally takes a second or two, but longer on a
+/// busy machine or if nodes do not respond.
 const FINALS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Plays a round on a cluster that is ready and quiet; clients act for as long as `load`.
+/// Runs a round on a ready and idle cluster. The clients run for the duration `load`.
 ///
 /// # Errors
-/// When a client can not be made or the history not be written; what is wrong with the target is in the round.
+/// Fails if a client cannot be created or the history cannot be written. Failed checks are reported in the round.
 pub(super) async fn play<T: Target>(
     options: &Options,
     number: u32,
@@ -39,7 +39,7 @@ pub(super) async fn play<T: Target>(
     play_plan(options, number, cell, load, plan, recipe, random, target).await
 }
 
-/// As [`play`], with this plan and these operations; what else varies is drawn from `random`.
+/// Like [`play`], but with a given fault plan and workload. `random` determines all other choices.
 ///
 /// # Errors
 /// As [`play`].
@@ -61,7 +61,7 @@ pub(super) async fn play_plan<T: Target>(
         options, recipe, mix, layout, clock, load, &prefix,
     ));
     let clients = load::start(target, &desk, options.clients_per_node, &mut random)?;
-    // The seed's faults are the same ones whatever the load is, only closer together.
+    // A shorter load has the same faults, scheduled closer together.
     let pressed = load.as_secs_f64() / options.round.as_secs_f64().max(f64::MIN_POSITIVE);
     let struck = strikes::carry_out(&plan, target, &desk, clock, load, pressed).await;
     let mut round = Round::new(number, cell, layout, &struck);
@@ -69,7 +69,7 @@ pub(super) async fn play_plan<T: Target>(
     let (findings, settled) = heal_and_settle(options, target, clients, &desk, clock).await;
     round.findings.extend(findings);
     round.settled_ms = settled;
-    // Where something is wrong already, nothing is learned from more of it.
+    // Skip this check if the round has already failed, because it would add no information.
     if round.is_clean() {
         let (records, findings) = afterwards::serve(
             target,
@@ -82,7 +82,7 @@ pub(super) async fn play_plan<T: Target>(
         .await?;
         records.into_iter().for_each(|record| desk.record(record));
         round.findings.extend(findings);
-        // What was just written has to arrive everywhere before the final state is read.
+        // The new writes must replicate everywhere before the final state is read.
         if let Err(missing) = target.settle(options.settle_within).await {
             round.findings.push(Finding::new("settles", missing));
         }
@@ -90,7 +90,7 @@ pub(super) async fn play_plan<T: Target>(
     finish(options, target, &desk, clock, round, &struck).await
 }
 
-/// Ends all faults; then every operation has to end, and the cluster to become quiet and equal.
+/// Ends all faults, and checks that every operation ends and that the replicas converge.
 async fn heal_and_settle<T: Target>(
     options: &Options,
     target: &mut T,
@@ -105,7 +105,7 @@ async fn heal_and_settle<T: Target>(
     if let Some(healed) = strikes::healed(target, clock) {
         desk.record(healed);
     }
-    // An operation ends within its deadline and a second; the last begins when the load ends.
+    // The last operation starts as the load ends, and takes at most its deadline plus a second.
     let patience = options.deadline + Duration::from_secs(5);
     let ended = tokio::time::timeout(patience, async {
         while let Some(done) = clients.join_next().await {
@@ -135,7 +135,7 @@ async fn heal_and_settle<T: Target>(
     }
 }
 
-/// Reads the final state, judges the history and writes it.
+/// Reads the final state, and then checks and writes the history.
 async fn finish<T: Target>(
     options: &Options,
     target: &mut T,
@@ -168,7 +168,7 @@ async fn finish<T: Target>(
     Ok(round)
 }
 
-/// The final state. What was not read in time is unknown, and unknown is wrong.
+/// Reads the final state. A state that cannot be read in time fails the round.
 async fn finals<T: Target>(
     target: &mut T,
     keys: &[String],
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_final_state_that_is_not_read_in_time_is_wrong() {
+    async fn final_read_timeout_fails_the_round() {
         let flaws = Flaws {
             mute: true,
             ..Flaws::default()

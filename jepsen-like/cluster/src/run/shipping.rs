@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_jepsen_check::nemesis::{Action, Disk, Layout, NodeIndex, RECOVERS_WITHIN, Wire};
 
-/// A node that nothing keeps from it ships everything within this, nanoseconds: ten times the longest round trip.
+/// The time in which an unimpeded node ships all its writes, in nanoseconds: ten times the longest round trip.
 pub(super) const SHIPPED_WITHIN_NS: u64 = 2_200_000_000;
 
-/// Why a node neither ships nor takes anything.
+/// Why a node can neither ship nor receive writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Ended,
@@ -22,25 +22,25 @@ enum Cause {
     Starting,
 }
 
-/// What faults have kept each node from shipping, all along a round.
+/// Tracks when faults prevented each node from shipping during a round.
 #[derive(Clone, Debug)]
 pub(super) struct Shipping {
     layout: Layout,
-    /// Directions that do not carry everything.
+    /// The directions that may lose or hold back traffic.
     broken: BTreeSet<(NodeIndex, NodeIndex)>,
     standing: BTreeMap<NodeIndex, BTreeSet<Cause>>,
-    /// Nodes that can not write what others ship.
+    /// The nodes whose faulty disks may not store shipped writes.
     full: BTreeSet<NodeIndex>,
-    /// When a node that was started does its work, nanoseconds.
+    /// When each restarted node becomes operational, in nanoseconds.
     ready: BTreeMap<NodeIndex, u64>,
-    /// Of each node: since when nothing keeps it from shipping; `None` while something does.
+    /// For each node, the time since which it has been able to ship, or `None` while it cannot.
     free: Vec<Option<u64>>,
-    /// Of each node: what it acknowledged before is shipped, as far as it was told when `free` changed last.
+    /// For each node, the time before which all its acknowledged writes were shipped, as of the last change to `free`.
     shipped: Vec<u64>,
 }
 
 impl Shipping {
-    /// A cluster that has shipped everything at 0.
+    /// Starts with everything shipped at time 0.
     pub(super) fn new(layout: Layout) -> Shipping {
         let nodes = layout.nodes();
         let mut shipping = Shipping {
@@ -52,13 +52,13 @@ impl Shipping {
             free: vec![Some(0); nodes],
             shipped: vec![0; nodes],
         };
-        // One region alone ships nothing.
+        // A cluster with one region can never ship.
         shipping.turn(0, 0);
         shipping
     }
 
-    /// Takes in an action that began at `from_ns` and was in force at `until_ns`: it keeps from shipping since the first
-    /// moment, and ends that at the last.
+    /// Records an action that began at `from_ns` and was in effect by `until_ns`. A fault counts from the earlier time,
+    /// and a recovery from the later time.
     pub(super) fn apply(&mut self, action: &Action, from_ns: u64, until_ns: u64) {
         self.pass(from_ns);
         match *action {
@@ -84,7 +84,7 @@ impl Shipping {
             Action::Disk(node, _) => {
                 self.full.insert(node);
             }
-            // The others follow the newer start, which is the copy's, and hear this node no more.
+            // The other nodes follow the clone, which started later, and ignore this node.
             Action::Clone(node) => self.begins(node, Cause::Copied),
             Action::AwaitVote(_)
             | Action::Clock(..)
@@ -96,8 +96,9 @@ impl Shipping {
         self.turn(from_ns, until_ns);
     }
 
-    /// What this node acknowledged before this moment has left it by `when_ns`, nanoseconds: nothing kept the node from
-    /// shipping for [`SHIPPED_WITHIN_NS`] in a row from then on. Actions after `when_ns` must not have been taken in.
+    /// Returns a time such that all writes that the node acknowledged earlier were shipped by `when_ns`, because the
+    /// node could then ship for [`SHIPPED_WITHIN_NS`] without interruption. No action after `when_ns` may have been
+    /// applied.
     pub(super) fn shipped_before(&self, node: NodeIndex, when_ns: u64) -> u64 {
         let mut then = self.clone();
         then.pass(when_ns);
@@ -106,7 +107,7 @@ impl Shipping {
     }
 
     fn started(&mut self, node: NodeIndex, at_ns: u64) {
-        // Nothing where it runs: what is done to a process ends with the process only.
+        // Starting a running node only resumes it. Its other faults end only when the process exits.
         if self
             .standing
             .get(&node)
@@ -122,7 +123,7 @@ impl Shipping {
         self.ends(node, Cause::Paused);
     }
 
-    /// Lets the time pass: nodes that were started do their work.
+    /// Advances the time, so that restarted nodes become operational.
     fn pass(&mut self, now_ns: u64) {
         while let Some((at, node)) = self.ready.iter().map(|(node, at)| (*at, *node)).min() {
             if at > now_ns {
@@ -144,7 +145,7 @@ impl Shipping {
         }
     }
 
-    /// Notes for which nodes something changed.
+    /// Updates each node's ability to ship.
     fn turn(&mut self, from_ns: u64, until_ns: u64) {
         for node in 0..self.layout.nodes() {
             match (self.free[node], self.is_kept(node)) {
@@ -171,7 +172,7 @@ impl Shipping {
 
     fn reaches(&self, node: NodeIndex, peer: NodeIndex) -> bool {
         let takes = !self.stands(peer) && !self.full.contains(&peer);
-        // Without the way back nothing is heard of connections, and none is made.
+        // Connections need both directions.
         let ways = [(node, peer), (peer, node)];
         takes && !ways.iter().any(|way| self.broken.contains(way))
     }
@@ -182,13 +183,14 @@ impl Shipping {
     }
 }
 
-/// What is shipped at `now_ns` by a node that nothing kept from it since `since_ns`; `None` where that is too short.
+/// Returns the time before which everything is shipped at `now_ns`, for a node that has been able to ship since
+/// `since_ns`. Returns `None` if that period is too short.
 fn shipped_since(since_ns: u64, now_ns: u64) -> Option<u64> {
     let shipped = now_ns.checked_sub(SHIPPED_WITHIN_NS)?;
     (shipped >= since_ns).then_some(shipped)
 }
 
-/// Whether a direction may not carry everything in time.
+/// Returns whether a wire may fail to deliver traffic in time.
 fn is_broken(wire: Wire) -> bool {
     match wire {
         Wire::Blackhole | Wire::Reset | Wire::HalfOpen | Wire::Loss(_) | Wire::Bandwidth(_) => true,
@@ -208,7 +210,7 @@ mod tests {
     };
     const SECOND: u64 = 1_000_000_000;
 
-    /// Actions and the tenths of a second at which they are done, at once.
+    /// Applies instantaneous actions, each at a time in tenths of a second.
     fn after(layout: Layout, actions: &[(u64, Action)]) -> Shipping {
         let mut shipping = Shipping::new(layout);
         for (tenths, action) in actions {
@@ -217,7 +219,7 @@ mod tests {
         shipping
     }
 
-    /// Tenths of a second before which everything of node 0 is shipped at 20 s.
+    /// Returns the time, in tenths of a second, before which node 0's writes are shipped at 20 s.
     fn shipped(actions: &[(u64, Action)]) -> u64 {
         after(LAYOUT, actions).shipped_before(0, 20 * SECOND) * 10 / SECOND
     }
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_elsewhere_keep_nobody_from_shipping() {
+    fn unrelated_faults_do_not_prevent_shipping() {
         assert_eq!(shipped(&[]), 178);
         assert_eq!(shipped(&both(100, 1, Wire::Blackhole)), 178, "2 takes it");
         assert_eq!(shipped(&[(100, Action::Kill(1))]), 178);
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_node_ships_nothing_from_the_last_cut_on() {
+    fn node_stops_shipping_when_its_last_link_is_cut() {
         let cut = [both(80, 1, Wire::Blackhole), both(100, 2, Wire::HalfOpen)].concat();
         assert_eq!(shipped(&cut), 78, "what was under way at 10 s counts too");
         let one_way = [
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stands_or_whose_peers_all_do_ships_nothing() {
+    fn node_does_not_ship_while_it_or_all_its_peers_are_stalled() {
         assert_eq!(shipped(&[(100, Action::Pause(0))]), 78);
         assert_eq!(shipped(&[(100, Action::Processor(0, 5))]), 78);
         let peers = [(90, Action::Kill(1)), (100, Action::Disk(2, Disk::Full))];
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_started_node_takes_its_time_and_a_start_of_a_running_one_is_nothing() {
+    fn restart_delays_shipping_but_starting_a_running_node_does_not() {
         let restarted = |start| shipped(&[(100, Action::Kill(0)), (start, Action::Start(0))]);
         assert_eq!(restarted(120), 178, "up at 16 s");
         assert_eq!(restarted(140), 78, "up at 18 s: less than 2.2 s");
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_action_that_takes_time_keeps_from_its_beginning_to_its_end() {
+    fn slow_action_blocks_shipping_for_its_whole_duration() {
         let mut shipping = Shipping::new(LAYOUT);
         shipping.apply(&Action::Stop(0), 10 * SECOND, 13 * SECOND);
         assert_eq!(shipping.shipped_before(0, 13 * SECOND), 78 * SECOND / 10);
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn with_several_nodes_a_region_one_that_is_away_holds_up_its_part() {
+    fn one_absent_node_blocks_shipping_to_its_region() {
         let layout = Layout {
             regions: 2,
             nodes_per_region: 2,

@@ -14,41 +14,42 @@ use super::load::RoundState;
 use super::shipping::Shipping;
 use crate::target::{RunClock, Target};
 
-/// What came of a plan.
+/// The result of executing a fault plan.
 #[derive(Debug, Default)]
 pub(super) struct InjectedFaults {
-    /// How often each kind of fault struck and did what it is about.
+    /// How often each kind of fault was injected and took effect.
     pub(super) strikes: BTreeMap<Nemesis, u64>,
-    /// How often each kind of fault was brought about and did nothing: what it was about was so already, or not there.
+    /// How often each kind of fault was injected without effect, because its target was missing or already in that
+    /// state.
     pub(super) vain: BTreeMap<Nemesis, u64>,
-    /// Kinds of which something could not be done here, and what would be needed.
+    /// The kinds of fault that are not supported here, each with its missing prerequisite.
     pub(super) not_here: BTreeMap<Nemesis, String>,
-    /// What failed: the harness is broken.
+    /// The actions that failed, which indicate a problem in the harness.
     pub(super) failed: Vec<String>,
-    /// Disks that lost what they had synced.
+    /// The disks that lost synced data.
     pub(super) destroyed: Vec<Loss>,
-    /// Nodes of which there was a second process.
+    /// The nodes that were cloned.
     pub(super) cloned: BTreeSet<NodeIndex>,
 }
 
 impl InjectedFaults {
-    /// Nodes that may have lost something: they need not serve as before.
+    /// Returns the nodes that may have lost data, and are therefore not required to serve requests.
     pub(super) fn spoilt(&self) -> BTreeSet<NodeIndex> {
         let destroyed = self.destroyed.iter().map(|loss| loss.node);
         destroyed.chain(self.cloned.iter().copied()).collect()
     }
 }
 
-/// What became of the strikes that are under way, by kind.
+/// The faults in progress, by kind.
 #[derive(Debug, Default)]
 struct Tally(BTreeMap<Nemesis, Strike>);
 
-/// One strike so far.
+/// The effects of one fault so far.
 #[derive(Debug, Default)]
 struct Strike {
     /// Whether any of its actions changed something.
     changed: bool,
-    /// Whether there was nothing of the data that it is about: a power cut that took nothing away is a kill.
+    /// Whether a data fault found no data to affect. A power cut that loses nothing is only a kill.
     missed: bool,
 }
 
@@ -58,11 +59,11 @@ impl Tally {
             self.close(struck, planned.of);
             self.0.insert(planned.of, Strike::default());
         }
-        // What ends a fault is not the fault. Of one that was broken off nothing is known.
+        // Healing actions do not count as effects, and an abandoned fault has no entry.
         let strike = self.0.get_mut(&planned.of);
         if let Some(strike) = strike.filter(|_| !planned.action.heals()) {
             let nothing = effect == Effect::Nothing;
-            // A load may end before an old copy is put back: then there was a restart and no more.
+            // If the load ends before the old copy is restored, the fault was only a restart.
             let prepares = planned.of == Nemesis::OldCopy
                 && !matches!(planned.action, Action::Data(_, Data::Restore));
             strike.changed |= !nothing && !prepares;
@@ -80,7 +81,7 @@ impl Tally {
         }
     }
 
-    /// Counts those that are still under way, too.
+    /// Counts the faults that are still in progress.
     fn close_all(mut self, struck: &mut InjectedFaults) {
         let kinds: Vec<Nemesis> = self.0.keys().copied().collect();
         for kind in kinds {
@@ -89,8 +90,8 @@ impl Tally {
     }
 }
 
-/// Carries a plan out and measures what nodes use all along; returns when the load is over. Its times count `pressed`
-/// fold, 0 to 1.
+/// Executes a plan and samples resource use until the load ends. The plan's times are multiplied by `pressed`, which is
+/// between 0 and 1.
 pub(super) async fn carry_out<T: Target>(
     plan: &Plan,
     target: &mut T,
@@ -120,7 +121,7 @@ async fn strike<T: Target>(
     let mut shipping = Shipping::new(layout);
     let (mut struck, mut tally) = (InjectedFaults::default(), Tally::default());
     if !target.brings_faults() {
-        // What is cut there is not known here: nothing is said of it.
+        // The state of this target's network is unknown, so no fault lines are recorded.
         for planned in plan.planned() {
             if let Err(Refused::NotHere(why)) = target.act(planned.action).await {
                 struck.not_here.insert(planned.of, why);
@@ -139,11 +140,11 @@ async fn strike<T: Target>(
         if clock.elapsed() >= until {
             break;
         }
-        // Of a kind that can not be done here no more is done, but what of it was begun comes to its end.
+        // Skip an unsupported kind of fault, but still heal any part of it that has begun.
         if struck.not_here.contains_key(&planned.of) && !planned.action.heals() {
             continue;
         }
-        // A fault counts from before it strikes, its end from after it ended.
+        // Record a fault before it is injected, and its end after it has healed.
         let mut after = situation.clone();
         after.apply(&planned.action, clock.elapsed());
         let ends = planned.action.heals();
@@ -176,7 +177,7 @@ async fn strike<T: Target>(
     struck
 }
 
-/// The line that everything was healed; none where nobody here knows what was not.
+/// Returns the history line that marks all faults as healed, or `None` if the harness does not control the faults.
 pub(super) fn healed<T: Target>(target: &T, clock: RunClock) -> Option<Record> {
     let layout = target.layout();
     let (situation, names) = (Situation::new(layout), names(target, layout));
@@ -205,7 +206,7 @@ fn names<T: Target>(target: &T, layout: Layout) -> Vec<String> {
     regions.map(|it| target.region_name(it)).collect()
 }
 
-/// A line of the history: what is done, and what each region is promised from now on.
+/// Returns a history line with an action and the resulting availability requirement of each region.
 fn line(
     planned: Option<&Planned>,
     ended: bool,
@@ -221,7 +222,7 @@ fn line(
 mod tests {
     use super::*;
 
-    /// Notes actions, each with its effect; the first begins the strike.
+    /// Tallies actions with their effects. The first action begins the fault.
     fn struck(kind: Nemesis, actions: &[(Action, Effect)]) -> (u64, u64) {
         let (mut struck, mut tally) = (InjectedFaults::default(), Tally::default());
         for (at, (action, effect)) in actions.iter().enumerate() {
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strike_that_did_nothing_is_counted_apart() {
+    fn ineffective_fault_is_counted_separately() {
         use Effect::{Changed, Nothing};
         let (kill, start) = (Action::Kill(0), Action::Start(0));
         assert_eq!(

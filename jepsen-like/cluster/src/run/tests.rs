@@ -1,4 +1,4 @@
-//! The runner against a target in memory that is as good, or as bad, as a test wants.
+//! Tests the runner against an in-memory target with configurable bugs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,18 +18,18 @@ const LAYOUT: Layout = Layout {
     nodes_per_region: 1,
 };
 
-/// What is wrong with the target.
+/// The bugs of the target.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Flaws {
-    /// Every so many acknowledged puts one is not kept.
+    /// Loses one in this many acknowledged puts.
     pub(super) loses: Option<u64>,
     /// Operations never end.
     pub(super) hangs: bool,
     /// Replicas never become equal.
     pub(super) unequal: bool,
-    /// Memory that is used while operations are done, and not at the end, bytes.
+    /// The memory use during the load, in bytes. It is released before the round ends.
     pub(super) peak: u64,
-    /// The final state is never told.
+    /// The final reads never return.
     pub(super) mute: bool,
     /// A process has to be killed at the end.
     pub(super) stays: bool,
@@ -37,7 +37,7 @@ pub(super) struct Flaws {
 
 #[derive(Default)]
 struct Data {
-    /// Whether an operation was asked for since the last look.
+    /// Whether an operation was requested since the last sample.
     asked: bool,
     version: u64,
     puts: u64,
@@ -209,7 +209,7 @@ impl TargetClient for FakeClient {
             true => (0..3).map(region_name).collect(),
             false => vec![region.clone()],
         };
-        // It knows one place only, so nobody waits for others.
+        // The target has only one copy, so no write waits for other regions.
         record.ack_regions = None;
         record.receipt = Some(json!({
             "level": if strong { "strong" } else { "session" },
@@ -419,7 +419,7 @@ fn operations_that_never_end_are_found() {
 }
 
 #[test]
-fn a_process_that_does_not_end_as_told_makes_the_last_round_of_its_cluster_red() {
+fn unclean_shutdown_fails_the_last_round_of_its_cluster() {
     let flaws = Flaws {
         stays: true,
         ..Flaws::default()
@@ -431,7 +431,7 @@ fn a_process_that_does_not_end_as_told_makes_the_last_round_of_its_cluster_red()
 }
 
 #[test]
-fn what_can_not_be_done_here_is_named() {
+fn unsupported_faults_are_listed() {
     let (outcome, _folder) = play(Flaws::default(), |it| {
         it.nemeses = vec![Nemesis::ClockJump];
     });
@@ -445,7 +445,7 @@ fn what_can_not_be_done_here_is_named() {
 }
 
 #[test]
-fn a_peak_within_a_round_is_found_and_not_only_what_is_left_at_its_end() {
+fn temporary_resource_peak_is_detected() {
     let flaws = Flaws {
         peak: 600 << 20,
         ..Flaws::default()
@@ -467,7 +467,7 @@ fn a_peak_within_a_round_is_found_and_not_only_what_is_left_at_its_end() {
 }
 
 #[test]
-fn more_rounds_than_would_fit_have_the_same_faults_closer_together() {
+fn shortened_rounds_have_the_same_faults_closer_together() {
     let (outcome, folder) = play(Flaws::default(), |it| {
         it.time = Duration::from_secs(12);
         it.round = Duration::from_secs(12);
@@ -491,7 +491,7 @@ fn more_rounds_than_would_fit_have_the_same_faults_closer_together() {
 }
 
 #[test]
-fn faults_that_did_nothing_are_shown_apart() {
+fn ineffective_faults_are_reported_separately() {
     let (outcome, folder) = play(Flaws::default(), |it| {
         it.nemeses = vec![Nemesis::Pause];
         it.round = Duration::from_secs(3);
@@ -511,7 +511,7 @@ fn faults_that_did_nothing_are_shown_apart() {
 }
 
 #[test]
-fn every_workload_level_and_fault_comes_up_before_any_comes_again() {
+fn every_workload_level_and_fault_is_used_before_any_repeats() {
     use clap::ValueEnum;
     let folder = tempfile::tempdir().unwrap();
     let mut options = options(folder.path());
@@ -535,7 +535,7 @@ fn every_workload_level_and_fault_comes_up_before_any_comes_again() {
 }
 
 #[test]
-fn a_run_is_taken_up_where_it_ended_and_old_histories_go() {
+fn run_resumes_where_it_ended_and_prunes_old_histories() {
     let many = |it: &mut Options| {
         it.round = Duration::from_millis(60);
         it.time = Duration::from_secs(2);
@@ -556,7 +556,7 @@ fn a_run_is_taken_up_where_it_ended_and_old_histories_go() {
     assert!(second.seconds > first.seconds);
 }
 
-/// Runs short rounds, each on a cluster of its own, of which only so many start.
+/// Runs short rounds, each on a new cluster. Only the first `clusters` clusters start.
 fn only(clusters: usize, folder: &Path) -> anyhow::Result<Outcome> {
     let mut options = options(folder);
     options.round = Duration::from_millis(60);
@@ -576,7 +576,7 @@ fn only(clusters: usize, folder: &Path) -> anyhow::Result<Outcome> {
 }
 
 #[test]
-fn a_later_cluster_that_does_not_start_is_a_round_that_is_not_clean() {
+fn later_cluster_that_does_not_start_fails_its_round() {
     let folder = tempfile::tempdir().unwrap();
     let error = only(0, folder.path()).unwrap_err();
     assert_eq!(error.to_string(), "no port is left", "nothing was tested");
@@ -595,7 +595,7 @@ fn a_later_cluster_that_does_not_start_is_a_round_that_is_not_clean() {
 }
 
 #[test]
-fn a_run_is_not_taken_up_with_other_options() {
+fn run_cannot_resume_with_different_options() {
     let asked = |levels: &str| {
         let pairs = [("levels", levels), ("think", "60")];
         BTreeMap::from(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))

@@ -34,7 +34,7 @@ use crate::network::ports::Ports;
 use crate::network::{self, Network};
 use crate::target::{RunClock, Target, Usage};
 
-/// Package `etcdserverpb`. Generated: its style is not ours to judge.
+/// Generated code for the package `etcdserverpb`, exempt from the project's lints.
 #[allow(warnings)]
 pub mod api {
     include!("generated/etcdserverpb.rs");
@@ -53,20 +53,22 @@ use api::cluster_client::ClusterClient;
 use doors::TunnelListener;
 use member::{Launch, Member};
 
-/// A connection to one member, made when first used and again when it broke.
+/// A connection to one member, which connects lazily and reconnects after failures.
 type Api = api::kv_client::KvClient<Channel>;
 
-/// Most members: etcd's own advice.
+/// The maximum number of members, as etcd recommends.
 pub const MEMBERS_MAX: usize = 7;
-/// Shortest time between two heartbeats of a leader: below it a busy machine is taken for a dead one.
+/// The minimum heartbeat interval. With a shorter interval, a busy machine would appear dead.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-/// Heartbeats without which a member stands for election. etcd's advice is ten round trips.
+/// The number of missed heartbeats before an election. etcd recommends ten round trips.
 const ELECTION_HEARTBEATS: u32 = 10;
-/// While faults last, so much time goes into replacing a member that lost its data; what fails is done after them.
+/// The time allowed for replacing a member that lost its data during faults. A failed attempt is repeated after
+/// healing.
 const REPLACE_WITHIN: Duration = Duration::from_secs(8);
-/// After all faults. etcd wants the others to have been connected for 5 s before.
+/// The time allowed for replacing a member after healing. etcd requires the other members to be connected for 5 s
+/// first.
 const REPLACE_AT_LAST_WITHIN: Duration = Duration::from_secs(30);
-/// etcd refuses to wait longer than this for a heartbeat.
+/// The longest election timeout that etcd accepts.
 const ELECTION_MAX: Duration = Duration::from_secs(50);
 
 /// How clients read.
@@ -74,19 +76,19 @@ const ELECTION_MAX: Duration = Duration::from_secs(50);
 pub enum Reads {
     /// Through a majority: linearizable.
     Linearizable,
-    /// From whatever the asked member holds. The history claims that this is linearizable, and it is not.
+    /// From the local state of the contacted member. The history wrongly labels these reads as linearizable.
     Serializable,
 }
 
-/// What to start.
+/// The parameters of an etcd cluster.
 #[derive(Clone, Debug)]
 pub struct EtcdOptions {
     /// Members, each a region of its own: odd, 3 to [`MEMBERS_MAX`].
     pub members: usize,
     /// How clients read.
     pub reads: Reads,
-    /// Round trips between the members (0, 1), (0, 2), (1, 2), and so on; they begin anew where they do not suffice.
-    /// Empty for no delay.
+    /// The round trips of the member pairs (0, 1), (0, 2), (1, 2), and so on. A short list repeats, and an empty list
+    /// means no delay.
     pub round_trips: Vec<Duration>,
 }
 
@@ -101,10 +103,10 @@ impl Default for EtcdOptions {
     }
 }
 
-/// Whether etcd can be asked what a workload asks, at these levels.
+/// Checks that etcd supports a workload at these levels.
 ///
 /// # Errors
-/// Says what etcd does not have.
+/// Returns the feature that etcd lacks.
 pub fn supports(workload: Workload, levels: Levels) -> Result<(), String> {
     if levels != Levels::Strong {
         let name = levels.name();
@@ -135,7 +137,7 @@ pub fn supports(workload: Workload, levels: Levels) -> Result<(), String> {
     }
 }
 
-/// Where the `etcd` binary is, by `PATH`; `None` where it is not installed.
+/// Searches `PATH` for the `etcd` binary.
 #[must_use]
 pub fn installed() -> Option<PathBuf> {
     in_path("etcd")
@@ -145,21 +147,22 @@ pub fn installed() -> Option<PathBuf> {
 pub struct EtcdTarget {
     reads: Reads,
     addresses: Vec<SocketAddr>,
-    /// For what the harness itself asks.
+    /// Connections for the harness's own requests.
     apis: Vec<Api>,
     members: Vec<Member>,
     doors: Vec<TunnelListener>,
     network: Network,
-    /// Held, so that nobody takes those of a member that does not run.
+    /// Keeps the ports of stopped members reserved.
     _ports: Ports,
-    /// Last, so that no process is left that writes into it.
+    /// Declared last, so that the processes are dropped before the directory is removed.
     folder: TempDir,
 }
 
 /// Starts a cluster. Does not wait until it has a leader: [`Target::settle`] does.
 ///
 /// # Errors
-/// When `etcd` is not installed, the options are out of bounds, or an address, a directory or a process can not be had.
+/// Fails if `etcd` is not installed, the options are invalid, an address or directory is unavailable, or a process
+/// cannot be started.
 pub async fn start(options: EtcdOptions) -> anyhow::Result<EtcdTarget> {
     let program = installed().context(
         "there is no etcd in PATH: install it (Debian: apt-get install etcd-server) and try again",
@@ -223,14 +226,14 @@ fn pairs(members: usize) -> impl Iterator<Item = (NodeIndex, NodeIndex)> {
     (0..members).flat_map(move |a| (a + 1..members).map(move |b| (a, b)))
 }
 
-/// Which of the round trips is that between two members.
+/// Returns the round trip between two members.
 fn round_trip(members: usize, round_trips: &[Duration], a: NodeIndex, b: NodeIndex) -> Duration {
     let mut all = pairs(members).zip(round_trips.iter().cycle());
     let found = all.find(|(pair, _)| *pair == (a.min(b), a.max(b)));
     found.map_or(Duration::ZERO, |(_, time)| *time)
 }
 
-/// Time between heartbeats, and time without one until an election.
+/// Returns the heartbeat interval and the election timeout.
 fn pace(round_trips: &[Duration]) -> (Duration, Duration) {
     let longest = round_trips.iter().max().copied().unwrap_or_default();
     let most = ELECTION_MAX / ELECTION_HEARTBEATS;
@@ -270,10 +273,11 @@ impl EtcdTarget {
         self.members.iter().filter_map(Member::process_id).collect()
     }
 
-    /// Waits until every member serves and has what any had when it was asked, whatever the number of keys.
+    /// Waits until every member serves requests and has the newest revision. The cost does not depend on the number of
+    /// keys.
     ///
     /// # Errors
-    /// What was still missing after `within`.
+    /// Returns a description of the unmet condition after `within`.
     pub async fn catch_up(&self, within: Duration) -> Result<Duration, String> {
         state::catch_up(&self.apis, within).await
     }
@@ -284,7 +288,7 @@ impl EtcdTarget {
         member.ok_or_else(|| Refused::Failed(format!("there is no member {node} of {count}")))
     }
 
-    /// Starts a member that does not run; one that lost its data is replaced.
+    /// Starts a stopped member, and first replaces it if it lost its data.
     async fn start_member(&mut self, node: NodeIndex, within: Duration) -> anyhow::Result<()> {
         let count = self.members.len();
         if !self.members[node].is_lost() {
@@ -297,13 +301,14 @@ impl EtcdTarget {
         replaced.map_err(|why| anyhow::anyhow!("{name} can not be replaced: {why}"))?;
         self.members[node].was_added();
         self.members[node].start()?;
-        // It asks the others who they are, and ends where it is cut off meanwhile.
+        // A new member fetches the member list from its peers, and exits if it is cut off in the meantime.
         state::serves(&self.apis[node], node, within)
             .await
             .map_err(anyhow::Error::msg)
     }
 
-    /// As [`EtcdTarget::start_member`] while faults last: what they keep from being replaced has to wait for their end.
+    /// Like [`EtcdTarget::start_member`], but during faults. If the faults prevent a replacement, it waits until
+    /// healing.
     async fn restart(&mut self, node: NodeIndex) -> Result<(), Refused> {
         if !self.member(node)?.is_lost() {
             return self.member(node)?.start().map_err(|it| failed(&it));
@@ -311,14 +316,14 @@ impl EtcdTarget {
         let others = self.members.iter_mut().enumerate();
         let mut others = others.filter(|(other, _)| *other != node);
         if others.all(|(_, member)| member.runs()) && !self.network.is_faulty() {
-            // What fails now is done after the faults, and fails there for good.
+            // Healing repeats a failed attempt, and reports the error if it fails again.
             let _ = self.start_member(node, REPLACE_WITHIN).await;
         }
         Ok(())
     }
 }
 
-/// Why something can not be done to etcd here.
+/// Explains why the etcd target does not support an action.
 fn not_here(action: &Action) -> Refused {
     let why = match action {
         Action::Processor(..) => "a member of etcd can not be given a part of a processor",
@@ -337,12 +342,12 @@ fn not_here(action: &Action) -> Refused {
     Refused::NotHere(why.to_owned())
 }
 
-/// Whether a kind of fault can be done to etcd here.
+/// Checks that the etcd target supports a kind of fault.
 ///
 /// # Errors
-/// Says what would be needed.
+/// Returns the missing prerequisite.
 pub fn suffers(nemesis: Nemesis) -> Result<(), String> {
-    // What each kind would be refused for, were it begun: a kind must not end with its beginning.
+    // Reject the whole kind in advance, so that a fault is never abandoned after its first action.
     let refused = match nemesis {
         Nemesis::SlowCpu => not_here(&Action::Processor(0, 1)),
         Nemesis::ClockJump | Nemesis::ClockDrift | Nemesis::ClockFreeze => {
@@ -440,7 +445,7 @@ impl Target for EtcdTarget {
         for member in &mut self.members {
             member.resume().await?;
         }
-        // Members that lost their data last: all others are needed to replace them.
+        // Start members that lost their data last, because replacing them needs all other members.
         let mut order: Vec<NodeIndex> = (0..self.members.len()).collect();
         order.sort_by_key(|node| self.members[*node].is_lost());
         for node in order {
@@ -496,14 +501,14 @@ impl Target for EtcdTarget {
     async fn stop(mut self) -> Vec<String> {
         let mut wrong = self.deaths();
         for member in &mut self.members {
-            // One that can not be waited for has ended; nothing of a run depends on its last words.
+            // An error means that the process has already exited.
             let _ = member.kill().await;
         }
         for door in self.doors {
             door.close().await;
         }
         wrong.extend(self.network.stop().await);
-        // What can not be removed from the directory for temporary files is the system's to remove.
+        // Leftovers in the temporary directory are harmless.
         let _ = self.folder.close();
         wrong
     }
@@ -533,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn every_pair_has_its_round_trip_and_they_begin_anew() {
+    fn round_trips_are_assigned_to_pairs_cyclically() {
         let all = EtcdOptions::default().round_trips;
         let ms = |members, of, a, b| round_trip(members, of, a, b).as_millis();
         let three = [(0, 1), (2, 0), (2, 1)].map(|(a, b)| ms(3, &all, a, b));
@@ -542,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_takes_ten_round_trips_within_what_etcd_accepts() {
+    fn election_timeout_is_ten_round_trips_within_the_limits_of_etcd() {
         let ms = Duration::from_millis;
         assert_eq!(
             pace(&EtcdOptions::default().round_trips),

@@ -37,17 +37,16 @@ use operator::Operator;
 use probes::Probes;
 use state::{Admins, Expected};
 
-/// How long a cluster may take from its start until all its nodes are ready. It takes some seconds; a loaded machine
-/// takes longer.
+/// How long a new cluster may take to become ready. It normally takes a few seconds, but longer on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long connecting to a node may take.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Between two looks whether the cluster has settled. The nodes tell nobody: they have to be asked.
+/// The interval at which to poll whether the cluster has settled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// A node as clients know it.
+/// A node's identity and a client for it.
 #[derive(Debug)]
 struct NodeClient {
     region: String,
@@ -65,11 +64,10 @@ pub struct HansaTarget {
 }
 
 impl HansaTarget {
-    /// Starts a cluster and waits until every node votes and reaches every other one. After an error no process is
-    /// left.
+    /// Starts a cluster and waits until every node votes and reaches all other nodes. Stops all processes on failure.
     ///
     /// # Errors
-    /// As [`Cluster::start`]; when a node ends at its start, or not all are ready within 60 s.
+    /// Fails like [`Cluster::start`], or if a node exits during startup or is not ready within 60 s.
     pub async fn start(spec: Spec) -> Result<HansaTarget> {
         HansaTarget::attach(Cluster::start(spec).await?).await
     }
@@ -100,18 +98,18 @@ impl HansaTarget {
         }
     }
 
-    /// The processes.
+    /// Returns the underlying cluster.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// The same, to be changed.
+    /// Returns the underlying cluster mutably.
     pub fn cluster_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
 
-    /// A client for each node, that asks nobody else.
+    /// Returns a client for each node, which contacts only that node.
     pub fn clients(&self) -> impl Iterator<Item = &Client> {
         self.seats.iter().map(|seat| &seat.client)
     }
@@ -126,11 +124,11 @@ impl HansaTarget {
             .context("the cluster did not get ready")
     }
 
-    /// Waits until every node serves and lacks nothing that another one told of. What they hold is not read: there may be
-    /// millions of keys.
+    /// Waits until every node serves requests and has all writes that its peers reported. Does not compare the data, which
+    /// may have millions of keys.
     ///
     /// # Errors
-    /// What was still missing after `within`.
+    /// Returns a description of the unmet condition after `within`.
     pub async fn catch_up(&mut self, within: Duration) -> Result<Duration, String> {
         let patience = PollDeadline::new(within);
         while let Some(missing) = self.unsettled(false).await {
@@ -148,8 +146,8 @@ impl HansaTarget {
         Ok(Effect::Nothing)
     }
 
-    /// What keeps the cluster from having settled, in words; `None` when nothing does. Whether the nodes hold the same is
-    /// looked at when that is asked for.
+    /// Describes why the cluster has not settled, or returns `None` if it has. Compares the nodes' data only if `in_all` is
+    /// set.
     async fn unsettled(&mut self, in_all: bool) -> Option<String> {
         if let Err(refused) = self.cluster.look() {
             return Some(refused.to_string());
@@ -166,13 +164,13 @@ impl HansaTarget {
         }
     }
 
-    /// The sum of a node's metrics of this name that carry all these labels, each as `direction="sent"`; `None` when it does
-    /// not answer.
+    /// Sums a node's metrics that have this name and all these labels, each written like `direction="sent"`. Returns `None`
+    /// if the node does not respond.
     pub async fn metric(&self, node: NodeIndex, name: &str, labels: &[&str]) -> Option<f64> {
         probes::sum(self.cluster.addresses(node).metrics, name, labels).await
     }
 
-    /// Notes what a node has counted, before it ends.
+    /// Saves a node's counters before the node is stopped.
     async fn note(&mut self, node: NodeIndex) {
         let process = self.cluster.process_id(node);
         if let Some(process) = process.filter(|_| self.cluster.is_running(node)) {
@@ -182,7 +180,7 @@ impl HansaTarget {
     }
 }
 
-/// A client for each node, that asks nobody else.
+/// Creates a client for each node, which contacts only that node.
 async fn seats(cluster: &Cluster) -> Result<Vec<NodeClient>> {
     let spec = cluster.spec();
     let seat = |node| async move {
@@ -196,7 +194,7 @@ async fn seats(cluster: &Cluster) -> Result<Vec<NodeClient>> {
         .collect()
 }
 
-/// A client that asks this node only. Nobody needs to listen yet: the connection is made when a call needs it.
+/// Creates a client that contacts only this node. It connects lazily, so the node does not have to be running.
 async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Result<NodeClient> {
     let builder = match certs {
         Some(certs) => Client::builder().certs(certs),
@@ -215,7 +213,7 @@ async fn seat(region: &str, name: &str, url: &str, certs: Option<Certs>) -> Resu
     })
 }
 
-/// Where each node listens for clients; `None` where it does not run.
+/// Returns each node's client URL, or `None` for a node that is not running.
 fn urls(cluster: &Cluster) -> Vec<Option<String>> {
     let url = |node| {
         cluster.process_id(node)?;
@@ -224,7 +222,7 @@ fn urls(cluster: &Cluster) -> Vec<Option<String>> {
     (0..cluster.layout().nodes()).map(url).collect()
 }
 
-/// How long to ask again and again until nothing is missing.
+/// The deadline of a polling loop.
 struct PollDeadline {
     began: Instant,
     within: Duration,
@@ -238,10 +236,10 @@ impl PollDeadline {
         }
     }
 
-    /// Waits until it is time to ask again.
+    /// Sleeps until the next poll.
     ///
     /// # Errors
-    /// What is missing, when it is for too long.
+    /// Returns an error with the description `missing` if the deadline has passed.
     async fn wait(&self, missing: &str) -> Result<(), String> {
         if self.began.elapsed() >= self.within {
             let within = self.within.as_secs();
@@ -335,7 +333,7 @@ impl Target for HansaTarget {
     }
 
     async fn stop(self) -> Vec<String> {
-        // First the clients: nodes wait for open streams when they stop. Those that the run still holds are its own.
+        // Drop the clients first, because a stopping node waits for open streams. The run must drop its own clients.
         drop((self.seats, self.admins));
         self.cluster.stop().await
     }

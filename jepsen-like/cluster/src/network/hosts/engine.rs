@@ -22,52 +22,54 @@ use hansa_linkproxy::Cut;
 use super::packet::{Flow, Segment, addresses};
 use crate::network::WireState;
 
-/// Longest delay and longest jitter of the WAN: longer ones count as this one.
+/// The maximum delay and jitter. Larger values are clamped.
 pub const DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Bytes that wait for the bandwidth of one direction, with the headers of IP, as in a small router: 64 KiB. More are lost.
+/// The capacity of one direction's bandwidth queue, including IP headers: 64 KiB, as in a small router. Excess packets are
+/// dropped.
 pub const QUEUE_MAX: usize = 64 << 10;
 
-/// Bytes under way in the whole WAN: 128 MiB. What would be more is lost.
+/// The maximum bytes in flight in the whole WAN: 128 MiB. Excess packets are dropped.
 pub const IN_FLIGHT_MAX: usize = 128 << 20;
 
-/// Connections that a half-open direction remembers; of more than these the packets are lost only while it lasts.
+/// The maximum number of broken connections that a half-open direction tracks. Further connections lose packets only during
+/// the fault.
 pub const BROKEN_FLOWS_MAX: usize = 1 << 16;
 
-/// What the WAN counts since its start: packets, if nothing else is said.
+/// Statistics since the start of the WAN, in packets unless stated otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WanCounters {
-    /// Taken from a host.
+    /// Received from a host.
     pub admitted: u64,
-    /// Handed to a host, copies and resets too.
+    /// Delivered to a host, including duplicates and resets.
     pub delivered: u64,
     /// Lost in a black hole, a half-open direction or a reset.
     pub cut: u64,
-    /// Lost by chance.
+    /// Dropped by random loss.
     pub lost: u64,
     /// Sent twice.
     pub duplicated: u64,
     /// Lost because a queue or the whole WAN was full.
     pub overflowed: u64,
-    /// Not for the WAN: another protocol than IPv4, or an address of nobody.
+    /// Dropped because the protocol is not IPv4 or the address is unknown.
     pub foreign: u64,
-    /// Not taken by the host that they were for.
+    /// Rejected by the destination host.
     pub refused: u64,
-    /// How much later than they should the delivered packets were handed out, all together. The machine was too busy
-    /// if this is more than some hundred microseconds a packet.
+    /// The total time by which deliveries were late. More than a few hundred microseconds per packet means that the machine
+    /// was too busy.
     pub late: Duration,
-    /// The same of the latest one.
+    /// The longest time by which one delivery was late.
     pub latest: Duration,
 }
 
 /// All directions between all hosts.
 pub(super) struct Engine {
     hosts: usize,
-    /// From host to host: `from * hosts + to`.
+    /// Indexed by `from * hosts + to`.
     links: Vec<Link>,
     by_address: BTreeMap<Ipv4Addr, usize>,
     events: BinaryHeap<Reverse<Event>>,
-    /// Orders events of one moment as they were made.
+    /// A sequence number that keeps simultaneous events in creation order.
     made: u64,
     /// Bytes in `events`.
     in_flight: usize,
@@ -80,9 +82,9 @@ struct Link {
     state: WireState,
     queue: VecDeque<Vec<u8>>,
     queued: usize,
-    /// When the bandwidth has carried the head of the queue: there is one event for it.
+    /// When the head of the queue finishes transmitting. One event is scheduled for this time.
     next: Option<Instant>,
-    /// Connections broken for good, with the sequence of the packet that would have opened them, if it was that one.
+    /// Permanently broken connections, each with the sequence number of its SYN if the dropped packet was a SYN.
     broken: HashMap<Flow, Option<u32>>,
 }
 
@@ -98,12 +100,12 @@ struct Event {
 enum EventKind {
     /// A packet arrives at a host.
     Deliver(usize, Vec<u8>),
-    /// The bandwidth of a link has carried a packet.
+    /// A link has finished transmitting a packet.
     Carried(usize),
 }
 
 impl Engine {
-    /// Hosts with these addresses, and what each direction does.
+    /// Creates an engine for hosts with these addresses, with an initial state for each direction.
     pub(super) fn new(
         addresses: &[Ipv4Addr],
         state: impl Fn(usize, usize) -> WireState,
@@ -126,13 +128,11 @@ impl Engine {
         }
     }
 
-    /// What a direction does.
     pub(super) fn state(&self, from: usize, to: usize) -> WireState {
         self.links[from * self.hosts + to].state
     }
 
-    /// Changes a direction. What is under way keeps its time of arrival; what waits for the bandwidth goes on at the
-    /// new one.
+    /// Sets the state of a direction. Packets in flight keep their arrival times, and queued packets use the new bandwidth.
     pub(super) fn set(&mut self, from: usize, to: usize, state: WireState, now: Instant) {
         let at = from * self.hosts + to;
         let link = &mut self.links[at];
@@ -144,12 +144,12 @@ impl Engine {
         }
     }
 
-    /// When something is due next.
+    /// Returns the time of the next event.
     pub(super) fn next(&self) -> Option<Instant> {
         self.events.peek().map(|event| event.0.at)
     }
 
-    /// Takes a packet that a host sends.
+    /// Accepts a packet from a host.
     pub(super) fn admit(&mut self, from: usize, packet: &[u8], now: Instant) {
         self.counters.admitted += 1;
         let to = addresses(packet).and_then(|(_, to)| self.by_address.get(&to).copied());
@@ -176,7 +176,7 @@ impl Engine {
         }
     }
 
-    /// What is due: to which host, and the packet.
+    /// Returns the next due packet and its destination host.
     pub(super) fn due(&mut self, now: Instant) -> Option<(usize, Vec<u8>)> {
         while self.next()? <= now {
             let Reverse(event) = self.events.pop()?;
@@ -195,7 +195,7 @@ impl Engine {
         None
     }
 
-    /// Whether the cut of a link lets a packet through. A reset answers to both ends.
+    /// Returns whether a packet passes the link's cut. A reset cut sends a TCP reset to both ends.
     fn passes(&mut self, at: usize, packet: &[u8], now: Instant) -> bool {
         let segment = Segment::of(packet);
         let link = &mut self.links[at];
@@ -207,7 +207,7 @@ impl Engine {
                 link.break_flow(&segment);
                 false
             }
-            // An end that resets by itself does what is wanted.
+            // Let resets through, because they have the intended effect.
             (Cut::Reset, Some(segment)) if segment.resets() => true,
             (Cut::Reset, Some(segment)) => {
                 let (from, to) = (at / self.hosts, at % self.hosts);
@@ -220,7 +220,7 @@ impl Engine {
         }
     }
 
-    /// Brings a packet before the bandwidth of a link.
+    /// Adds a packet to a link's bandwidth queue.
     fn enter(&mut self, at: usize, packet: Vec<u8>, now: Instant) {
         let link = &mut self.links[at];
         if link.state.bandwidth.is_none() {
@@ -237,7 +237,7 @@ impl Engine {
         }
     }
 
-    /// The bandwidth begins with the head of the queue; with no limit the whole queue is through at once.
+    /// Starts transmitting the head of the queue. Without a bandwidth limit, sends the whole queue immediately.
     fn carry_next(&mut self, at: usize, now: Instant) {
         let link = &mut self.links[at];
         let Some(bandwidth) = link.state.bandwidth else {
@@ -256,7 +256,7 @@ impl Engine {
         self.schedule(then, EventKind::Carried(at));
     }
 
-    /// The head of a queue has been carried, if the bandwidth is still that for which the event was made.
+    /// Finishes transmitting the head of a queue, unless the bandwidth has changed since the event was scheduled.
     fn carried(&mut self, at: usize, then: Instant) {
         let link = &mut self.links[at];
         if link.next != Some(then) {
@@ -265,13 +265,13 @@ impl Engine {
         link.next = None;
         if let Some(packet) = link.queue.pop_front() {
             link.queued -= packet.len();
-            // From the moment it was due, not from now: lateness does not add up.
+            // Use the scheduled time instead of the current time, so that lateness does not accumulate.
             self.depart(at, packet, then);
         }
         self.carry_next(at, then);
     }
 
-    /// Sends a packet on its way, which takes the delay.
+    /// Schedules a packet's delivery after the link's delay.
     fn depart(&mut self, at: usize, packet: Vec<u8>, now: Instant) {
         let WireState { delay, jitter, .. } = self.links[at].state;
         let jitter = match jitter.min(DELAY_MAX).as_nanos() as u64 {
@@ -299,7 +299,7 @@ impl Engine {
 }
 
 impl Link {
-    /// Remembers that a connection lost a packet for good.
+    /// Marks a connection as permanently broken.
     fn break_flow(&mut self, segment: &Segment) {
         if self.broken.len() < BROKEN_FLOWS_MAX {
             let opened_by = segment.opens().then_some(segment.sequence);
@@ -307,8 +307,8 @@ impl Link {
         }
     }
 
-    /// Whether a packet belongs to a connection that is broken for good. Ports are used again: what opens another
-    /// connection than the broken one ends that.
+    /// Returns whether a packet belongs to a permanently broken connection. Ports are reused, so the SYN of a new
+    /// connection clears the mark.
     fn is_broken(&mut self, segment: &Segment) -> bool {
         let Some(opened_by) = self.broken.get(&segment.flow) else {
             return false;

@@ -13,16 +13,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Beginning of every name.
+/// The prefix of every namespace name.
 const PREFIX: &str = "hansa-wan-";
 
 /// Where `ip netns` keeps the names.
 const NAMES: &str = "/run/netns";
 
-/// How many blocks of addresses are tried before giving up.
+/// The maximum number of address blocks to try.
 const BLOCKS_TRIED: u16 = 32;
 
-/// Tells the WANs of this process apart.
+/// A counter that distinguishes the WANs of this process.
 static WANS: AtomicU64 = AtomicU64::new(0);
 
 /// The namespaces of one WAN. Dropping it removes them.
@@ -32,10 +32,10 @@ pub(super) struct Namespaces {
 }
 
 impl Namespaces {
-    /// None yet.
+    /// Creates an empty set of namespaces.
     ///
     /// # Errors
-    /// When `/proc` can not be read.
+    /// When `/proc` cannot be read.
     pub(super) fn new() -> anyhow::Result<Namespaces> {
         let pid = std::process::id();
         let started = started(pid).context("/proc/self/stat cannot be read")?;
@@ -46,22 +46,22 @@ impl Namespaces {
         })
     }
 
-    /// Adds one and returns its name.
+    /// Creates a namespace and returns its name.
     ///
     /// # Errors
-    /// What `ip` says.
+    /// Fails if `ip` fails.
     pub(super) fn add(&mut self) -> anyhow::Result<String> {
         let name = format!("{}-{}", self.prefix, self.names.len());
-        // First remembered: an `ip` that fails may have made half of it.
+        // Record the name first, because a failing `ip` may partly create the namespace.
         self.names.push(name.clone());
         ip(&["netns", "add", &name], "")?;
         Ok(name)
     }
 
-    /// Removes them.
+    /// Removes all namespaces.
     ///
     /// # Errors
-    /// What `ip` says of the first that could not be removed; the others are.
+    /// Returns the first error from `ip`, after trying to remove every namespace.
     pub(super) fn remove(mut self) -> anyhow::Result<()> {
         self.delete()
     }
@@ -80,15 +80,15 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // What remains is removed by the next `clean`; a destructor has nobody to tell.
+        // A destructor cannot report errors. The next `clean` removes any leftovers.
         let _ = self.delete();
     }
 }
 
-/// Runs `ip` with these arguments and this input. What it printed.
+/// Runs `ip` with these arguments and this input, and returns its output.
 ///
 /// # Errors
-/// When it can not be started, and what it says when it fails.
+/// Fails if `ip` cannot be started or reports an error.
 pub(super) fn ip(arguments: &[&str], input: &str) -> anyhow::Result<String> {
     let mut child = Command::new("ip")
         .args(arguments)
@@ -98,7 +98,7 @@ pub(super) fn ip(arguments: &[&str], input: &str) -> anyhow::Result<String> {
         .spawn()
         .context("cannot run `ip`: install iproute2")?;
     if let Some(mut stdin) = child.stdin.take() {
-        // An end that stopped reading says why by itself.
+        // If `ip` stops reading, its error output gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;
@@ -109,14 +109,14 @@ pub(super) fn ip(arguments: &[&str], input: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Routes a block of 256 addresses that nobody uses to a device of this namespace. Its first address.
+/// Routes an unused block of 256 addresses to a device in this namespace, and returns the block's first address.
 ///
 /// # Errors
-/// When no block is free, and what `ip` says.
+/// Fails if no block is free or `ip` fails.
 pub(super) fn claim_block(device: &str) -> anyhow::Result<Ipv4Addr> {
     let routes = ip(&["-4", "-oneline", "route", "show", "table", "all"], "")?;
     let used: Vec<_> = routes.lines().filter_map(Network::of_route).collect();
-    // Two processes, and two WANs of one process, begin at different places.
+    // Each process and each WAN starts its search at a different block.
     let wan = WANS.load(Ordering::Relaxed);
     let begin = (u64::from(std::process::id()) << 8 | wan).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut refused = None;
@@ -128,7 +128,7 @@ pub(super) fn claim_block(device: &str) -> anyhow::Result<Ipv4Addr> {
         if used.iter().any(|used| used.overlaps(block)) {
             continue;
         }
-        // It fails when another process has just taken the block: then the next.
+        // This fails if another process has just claimed the block. In that case, try the next block.
         match ip(&["route", "add", &block.to_string(), "dev", device], "") {
             Ok(_) => return Ok(block.block.into()),
             Err(error) => refused = Some(error),
@@ -150,7 +150,7 @@ struct Network {
 impl Network {
     /// The destination of a line of `ip route`; `None` for a default route.
     fn of_route(line: &str) -> Option<Network> {
-        // Before it there may be a kind: `local`, `broadcast`, `unreachable`.
+        // A route type such as `local`, `broadcast` or `unreachable` may precede the destination.
         line.split_whitespace().take(2).find_map(|word| {
             let (address, prefix) = word.split_once('/').unwrap_or((word, "32"));
             Some(Network {
@@ -175,11 +175,11 @@ impl std::fmt::Display for Network {
     }
 }
 
-/// Removes the namespaces of processes that are gone, and ends what still runs in them. How many there were. What
-/// belongs to a living process is left alone. Devices need no cleaning: they end with their process.
+/// Removes the namespaces of exited processes, kills anything that still runs in them, and returns their number.
+/// Namespaces of live processes are kept. Devices need no cleanup, because they disappear with their process.
 ///
 /// # Errors
-/// What `ip` says.
+/// Fails if `ip` fails.
 pub fn clean() -> anyhow::Result<usize> {
     let Ok(entries) = fs::read_dir(NAMES) else {
         return Ok(0); // nobody made a namespace yet
@@ -189,7 +189,7 @@ pub fn clean() -> anyhow::Result<usize> {
     for name in names.filter(|name| is_left_behind(name)) {
         match delete_with_processes(&name) {
             Ok(()) => removed += 1,
-            // Somebody else cleans too.
+            // Another process removed the namespace concurrently.
             Err(_) if !Path::new(NAMES).join(&name).exists() => {}
             Err(error) => return Err(error),
         }
@@ -200,14 +200,14 @@ pub fn clean() -> anyhow::Result<usize> {
 fn delete_with_processes(name: &str) -> anyhow::Result<()> {
     for pid in ip(&["netns", "pids", name], "")?.lines() {
         if let Some(pid) = pid.trim().parse().ok().and_then(Pid::from_raw) {
-            // It may have ended since.
+            // The process may have exited in the meantime.
             let _ = kill_process(pid, Signal::KILL);
         }
     }
     ip(&["netns", "delete", name], "").map(drop)
 }
 
-/// Whether a name is one of ours whose process is gone.
+/// Returns whether a namespace was created by a harness process that has exited.
 fn is_left_behind(name: &str) -> bool {
     let Some(owner) = name.strip_prefix(PREFIX) else {
         return false;
@@ -219,10 +219,10 @@ fn is_left_behind(name: &str) -> bool {
     u32::try_from(pid).is_ok_and(|pid| started(pid) != Some(at))
 }
 
-/// When a process was started, in the kernel's ticks since the machine was; `None` when there is none.
+/// Returns a process's start time in kernel ticks since boot, or `None` if the process does not exist.
 fn started(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; the 22nd field is the 20th behind it.
+    // The name in parentheses can contain any character. Field 22 is the 20th field after the name.
     let behind = &stat[stat.rfind(')')? + 1..];
     behind.split_whitespace().nth(19)?.parse().ok()
 }
@@ -232,11 +232,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_gone_process_made_is_left_behind() {
+    fn only_namespaces_of_exited_processes_are_left_behind() {
         let pid = std::process::id();
         let since = started(pid).unwrap();
         assert!(!is_left_behind(&format!("hansa-wan-{pid}-{since}-0-1")));
-        // The same process id, and another process.
+        // A different process with the same process ID.
         assert!(is_left_behind(&format!(
             "hansa-wan-{pid}-{}-0-1",
             since - 1
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_tells_which_addresses_it_is_for() {
+    fn route_line_is_parsed_into_its_destination() {
         let network = |line| Network::of_route(line).map(|network| network.to_string());
         assert_eq!(
             network("10.0.0.0/8 dev tun0 scope link").unwrap(),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_overlap_when_one_lies_in_the_other() {
+    fn blocks_overlap_when_one_contains_the_other() {
         let network = |line| Network::of_route(line).unwrap();
         let block = network("10.1.2.0/24");
         for other in ["10.0.0.0/8", "10.1.2.0/24", "10.1.2.200", "8.0.0.0/6"] {

@@ -11,7 +11,7 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// From where to where a TCP connection's packets go.
+/// The source and destination of one direction of a TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Flow {
     pub(super) source: SocketAddrV4,
@@ -25,7 +25,7 @@ pub(super) struct Segment {
     pub(super) sequence: u32,
     acknowledged: u32,
     flags: u8,
-    /// What it takes of the sequence: its bytes, one for SYN, one for FIN.
+    /// The sequence space that the segment uses: its payload length, plus one each for SYN and FIN.
     length: u32,
 }
 
@@ -68,30 +68,30 @@ impl Segment {
         })
     }
 
-    /// Whether it is the first of its direction of a connection.
+    /// Returns whether this is the first segment in its direction of a connection.
     pub(super) fn opens(&self) -> bool {
         self.flags & SYN != 0
     }
 
-    /// Whether it is a reset itself.
+    /// Returns whether this segment is a reset.
     pub(super) fn resets(&self) -> bool {
         self.flags & RST != 0
     }
 
-    /// What tells the receiver that the connection is gone, in the sender's name; `None` when the receiver knows of
-    /// none yet.
+    /// Builds a reset for the receiver that appears to come from the sender. Returns `None` if the receiver does not
+    /// know the connection yet.
     pub(super) fn reset_for_receiver(&self) -> Option<Vec<u8>> {
         let acknowledges = self.flags & ACK != 0;
         acknowledges.then(|| tcp_packet(self.flow, self.sequence, self.acknowledged, RST | ACK))
     }
 
-    /// What tells the sender that the connection is gone, in the receiver's name.
+    /// Builds a reset for the sender that appears to come from the receiver.
     pub(super) fn reset_for_sender(&self) -> Vec<u8> {
         let back = Flow {
             source: self.flow.destination,
             destination: self.flow.source,
         };
-        // A reset is taken only with exactly the sequence that its receiver expects.
+        // TCP accepts a reset only if it has exactly the expected sequence number.
         if self.flags & ACK != 0 {
             tcp_packet(back, self.acknowledged, 0, RST)
         } else {
@@ -100,7 +100,7 @@ impl Segment {
     }
 }
 
-/// A packet without bytes: sequence, acknowledged sequence, flags.
+/// Builds a TCP packet without a payload.
 fn tcp_packet(flow: Flow, sequence: u32, acknowledged: u32, flags: u8) -> Vec<u8> {
     let total = IP_HEADER + TCP_HEADER;
     let mut ip = vec![0x45, 0, 0, total as u8, 0, 0, 0, 0, 64, PROTOCOL_TCP, 0, 0];
@@ -115,7 +115,7 @@ fn tcp_packet(flow: Flow, sequence: u32, acknowledged: u32, flags: u8) -> Vec<u8
     tcp.extend(sequence.to_be_bytes());
     tcp.extend(acknowledged.to_be_bytes());
     tcp.extend([(TCP_HEADER as u8 / 4) << 4, flags, 0, 0, 0, 0, 0, 0]);
-    // The sum of TCP covers the addresses, the protocol and the length too.
+    // The TCP checksum also covers the addresses, the protocol and the length.
     let pseudo = sum_of(&ip[12..20]) + u32::from(PROTOCOL_TCP) + TCP_HEADER as u32;
     let sum = checksum(&tcp, pseudo);
     tcp[16..18].copy_from_slice(&sum.to_be_bytes());
@@ -123,7 +123,7 @@ fn tcp_packet(flow: Flow, sequence: u32, acknowledged: u32, flags: u8) -> Vec<u8
     ip
 }
 
-/// The checksum of the internet (RFC 1071) over bytes and what was summed up before.
+/// Computes the internet checksum (RFC 1071) of `bytes`, continuing from the partial sum `before`.
 fn checksum(bytes: &[u8], before: u32) -> u16 {
     let mut sum = sum_of(bytes) + before;
     while sum > 0xffff {
@@ -132,7 +132,7 @@ fn checksum(bytes: &[u8], before: u32) -> u16 {
     !(sum as u16)
 }
 
-/// Headers only: the sum of so few words fits.
+/// Use only for headers, which are too short to overflow the sum.
 fn sum_of(bytes: &[u8]) -> u32 {
     let words = bytes.chunks_exact(2);
     words
@@ -144,7 +144,7 @@ fn sum_of(bytes: &[u8]) -> u32 {
 pub(super) mod tests {
     use super::*;
 
-    /// A TCP packet with these bytes more.
+    /// Builds a TCP packet with a payload of the given length.
     pub(in crate::network::hosts) fn tcp(
         flow: Flow,
         sequence: u32,
@@ -169,15 +169,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_checksum_is_that_of_the_example_in_rfc_1071() {
+    fn checksum_matches_the_example_in_rfc_1071() {
         let bytes = [0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7];
         assert_eq!(checksum(&bytes, 0), !0xddf2);
     }
 
     #[test]
-    fn a_made_packet_has_right_sums() {
+    fn built_packet_has_correct_checksums() {
         let packet = tcp_packet(flow(), 1, 2, RST);
-        // A header with its right sum in it sums up to nothing.
+        // The checksum of a header that contains its correct checksum is zero.
         assert_eq!(checksum(&packet[..20], 0), 0);
         let pseudo = sum_of(&packet[12..20]) + 6 + 20;
         assert_eq!(checksum(&packet[20..], pseudo), 0);
@@ -210,7 +210,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_nothing_and_no_panic() {
+    fn unsupported_packets_are_ignored_without_a_panic() {
         let whole = tcp(flow(), 1, ACK, 0);
         for length in 0..whole.len() {
             assert_eq!(Segment::of(&whole[..length]).is_some(), length >= 34);

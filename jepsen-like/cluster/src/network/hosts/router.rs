@@ -15,7 +15,7 @@ use super::engine::Engine;
 /// Largest packet that is read: more than any interface here sends ([`super::MTU`]).
 const PACKET_MAX: usize = 64 << 10;
 
-/// Packets read from one host before the next host, and what is due, have their turn.
+/// The maximum number of packets to read from one host before serving the other hosts and due events.
 const TURN: usize = 64;
 
 /// A running router. Dropping it ends the thread and closes the devices.
@@ -64,10 +64,10 @@ impl Router {
         })
     }
 
-    /// Asks or changes the engine; a change is in force when this returns.
+    /// Runs a closure on the engine. Any change is in effect when this returns.
     ///
     /// # Errors
-    /// Why the router does not run any more.
+    /// Returns the reason if the router has stopped.
     pub(super) fn with<T>(&self, what: impl FnOnce(&mut Engine) -> T) -> Result<T, String> {
         let mut state = self.shared.lock();
         if let Some(failure) = &state.failure {
@@ -92,7 +92,7 @@ impl Drop for Router {
 }
 
 impl RouterShared {
-    /// Locks; a poisoned lock is taken, because no holder leaves an engine half changed.
+    /// Locks the state. Ignores poisoning, because no holder leaves the engine in an inconsistent state.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -129,7 +129,7 @@ impl RouterShared {
         }
     }
 
-    /// Waits for packets, for a moment, or for a change. Which devices have packets.
+    /// Waits for packets, the time `next`, or an engine change. Returns the devices that have packets.
     fn wait(&self, devices: &[SyncDevice], next: Option<Instant>) -> io::Result<Vec<usize>> {
         let fds = devices.iter().map(AsFd::as_fd);
         let mut fds: Vec<_> = fds
@@ -137,7 +137,7 @@ impl RouterShared {
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .collect();
         let rest = next.map(|next| next.saturating_duration_since(Instant::now()));
-        // A minute at most, which fits.
+        // The timeout is at most a minute, so the conversion succeeds.
         let timeout = rest.and_then(|rest| Timespec::try_from(rest).ok());
         match poll(&mut fds, timeout.as_ref()) {
             Ok(_) => {}
@@ -145,14 +145,14 @@ impl RouterShared {
             Err(error) => return Err(error.into()),
         }
         if !fds[devices.len()].revents().is_empty() {
-            // Only to make it unreadable again.
+            // Drain the eventfd to reset it.
             let _ = rustix::io::read(&self.changed, &mut [0_u8; 8]);
         }
         let hosts = 0..devices.len();
         Ok(hosts.filter(|at| !fds[*at].revents().is_empty()).collect())
     }
 
-    /// Takes what a host sends, up to a turn.
+    /// Reads up to `TURN` packets from a host.
     fn read(&self, host: usize, device: &SyncDevice, scratch: &mut [u8]) -> io::Result<()> {
         let mut state = self.lock();
         for _ in 0..TURN {
@@ -166,7 +166,7 @@ impl RouterShared {
         Ok(())
     }
 
-    /// Hands out what is due.
+    /// Delivers the packets that are due.
     fn hand_out(&self, devices: &[SyncDevice]) {
         let now = Instant::now();
         let mut state = self.lock();
@@ -178,9 +178,8 @@ impl RouterShared {
     }
 }
 
-/// Asks the kernel to run this thread before all ordinary ones: a WAN must not be late because the processes at its
-/// ends keep the machine busy. Where that is refused it is later under load ([`super::WanCounters`] tell how much),
-/// and nothing worse, so nobody is told.
+/// Requests priority over ordinary threads, so that busy nodes do not delay the WAN. Errors are ignored, because the
+/// only consequence is late delivery under load, which [`super::WanCounters`] records.
 fn be_on_time() {
     let Ok(task) = std::fs::read_link("/proc/thread-self") else {
         return;

@@ -8,26 +8,28 @@ use hansa_consistency::mutants::Mutant;
 use super::stages::{forgotten_votes, started_twice, torn_often, word_of_the_other};
 use super::{Candidate, Cell, Levels, Nemesis, Planned, Recipe, Workload};
 
-/// What a sync takes on a slow disk, milliseconds: groups are large, and most moments are between a write and its sync.
+/// The sync time of a slow disk, in milliseconds. It makes commit groups large, so most moments fall between a write
+/// and its sync.
 const SLOW_MS: u64 = 60;
-/// What a sync takes on a disk so slow that others ask what is held before it is done, milliseconds.
+/// A sync time, in milliseconds, so long that peers query the node's log positions during a sync.
 const SLUGGISH_MS: u64 = 150;
-/// What a disk loses of which the sequence file may not tell, milliseconds.
+/// A lost tail, in milliseconds, so short that the sequence file may not reveal the loss.
 const YOUNG_MS: u64 = 60;
-/// Clients that begin at each node.
+/// The default number of clients per node.
 const FEW: usize = 4;
-/// Clients for votes on every key at every time.
+/// Enough clients to keep votes in progress on every key.
 const SOME: usize = 12;
-/// Clients of which most wait for something.
+/// Enough clients for a workload in which most clients are waiting.
 const MANY: usize = 40;
-/// Longest pause of a client that leaves nodes idle at times.
+/// A maximum client pause that sometimes leaves nodes idle.
 const RELAXED: Duration = Duration::from_millis(60);
-/// Longest pause of a client that comes by often.
+/// A maximum client pause for frequent requests.
 const BRISK: Duration = Duration::from_millis(20);
-/// Longest pause of a client that keeps groups full.
+/// A maximum client pause that keeps commit groups full.
 const BUSY: Duration = Duration::from_millis(8);
 
-/// All of them: the rules of processes and disks, then those of the core that processes must show too.
+/// Returns all candidates: the process and disk mutants, and then the core mutants that real processes must also
+/// expose.
 #[must_use]
 pub fn all() -> Vec<Candidate> {
     let processes = disks().into_iter().chain(staged());
@@ -55,15 +57,15 @@ fn candidate(name: &str, workload: Workload, levels: Levels, nemeses: &[Nemesis]
 fn disks() -> Vec<Candidate> {
     use Nemesis::{BitFlip, FailedSync, PowerCut};
     let on = |name, nemesis| candidate(name, Workload::All, Levels::Mixed, &[nemesis]);
-    // The power goes between a write and its sync.
+    // Cut the power between a write and its sync.
     let between = |name| Candidate {
         slow_ms: SLOW_MS,
         cuts: true,
         think: BRISK,
         ..on(name, PowerCut)
     };
-    // A lost increment is missed in every total, a lost value only if nobody writes another. And no votes are among the
-    // answers: those wait for the sequence file, and so for the next sync.
+    // A lost increment affects every later total, while an overwrite hides a lost value. Eventual writes also avoid
+    // votes, which wait for the sequence file and therefore for the next sync.
     let counted = |name| Candidate {
         cell: Cell {
             workload: Workload::Counter,
@@ -78,7 +80,7 @@ fn disks() -> Vec<Candidate> {
     };
     vec![
         on("SyncSkipped", PowerCut),
-        // The next group's sync covers what this one left out.
+        // The next group's sync covers the writes whose sync was skipped.
         counted("SyncSkippedAtTimes"),
         counted("RepliedBeforeSync"),
         between("SentBeforeSync"),
@@ -94,7 +96,7 @@ fn disks() -> Vec<Candidate> {
     ]
 }
 
-/// Rules that matter only when several faults come in one order.
+/// Returns the mutants that only a specific sequence of faults exposes.
 fn staged() -> Vec<Candidate> {
     use Levels::{Eventual, Strong};
     let on = |name, workload, levels, recipe, stage: Vec<Planned>| {
@@ -106,14 +108,15 @@ fn staged() -> Vec<Candidate> {
             ..candidate(name, workload, levels, &kinds)
         }
     };
-    // Totals hide nothing that was lost, where the keys stay the same whatever is refused meanwhile.
+    // Totals reveal every lost write, provided that the keys never rotate, even while requests are rejected.
     let steady = Recipe {
         keys: 12,
         rotate_after: u64::MAX,
         ..Workload::Counter.recipe()
     };
     let strong = |name, stage| on(name, Workload::Counter, Strong, steady, stage);
-    // Some writes wait for another region, and not so many that all clients do; a total tells so many increments apart.
+    // Some writes wait for another region, but too few to block all clients. Keys rotate because a total can
+    // distinguish only a limited number of increments.
     let acked = Recipe {
         rotate_after: 50,
         acked: 250,
@@ -133,7 +136,8 @@ fn staged() -> Vec<Candidate> {
             slow_ms: SLOW_MS,
             ..cut(torn)
         },
-        // The file is written each 100 ms, and as much later as a sync takes: what is lost has to be younger.
+        // The sequence file is written every 100 ms plus the sync time, so the lost writes must be more recent than
+        // that.
         Candidate {
             slow_ms: YOUNG_MS / 3,
             clients: SOME,
@@ -156,7 +160,7 @@ fn core() -> Vec<Candidate> {
     let of = |mutant: Mutant, workload, levels, nemeses: &[Nemesis]| {
         candidate(&format!("{mutant:?}"), workload, levels, nemeses)
     };
-    // A session comes from a region that goes on into one that stands still.
+    // A session moves from a region that makes progress to an isolated region.
     let stranded = |mutant, levels| Candidate {
         think: BRISK,
         ..of(mutant, Sessions, levels, &[RegionIsolation])
@@ -171,7 +175,7 @@ fn core() -> Vec<Candidate> {
             Strong,
             &[FullPartition],
         ),
-        // Only what is made of the value before shows that one was lost, and only under contention.
+        // Only a read-modify-write reveals a lost value, and only under contention.
         Candidate {
             think: BUSY,
             ..of(Mutant::PromiseIgnored, Counter, Strong, &[Jitter])
@@ -185,7 +189,7 @@ fn core() -> Vec<Candidate> {
             Strong,
             &[Pause, RegionIsolation],
         ),
-        // Totals that go back are seen by everybody; values are overwritten.
+        // Every reader notices a total that decreases, while overwrites would hide a lost value.
         of(Mutant::IncarnationReused, Counter, Eventual, &[OldCopy]),
     ]
 }

@@ -10,12 +10,12 @@ const A: NodeIndex = 0;
 const B: NodeIndex = 1;
 const C: NodeIndex = 2;
 
-/// A stage being written down.
+/// A builder for a fixed fault sequence.
 #[derive(Default)]
 struct Stage(Vec<Planned>);
 
 impl Stage {
-    /// A fault begins with these, so many milliseconds after the load began and not before what was written down earlier.
+    /// Begins a fault with these actions, `ms` milliseconds after the load starts and after all earlier actions.
     fn begin(self, ms: u64, of: Nemesis, actions: &[Action]) -> Stage {
         let first = self.0.len();
         let mut stage = self.then(ms, of, actions);
@@ -25,7 +25,7 @@ impl Stage {
         stage
     }
 
-    /// It goes on or ends with these.
+    /// Continues or ends a fault with these actions.
     fn then(mut self, ms: u64, of: Nemesis, actions: &[Action]) -> Stage {
         let planned = |action: &Action| Planned {
             at: Duration::from_millis(ms),
@@ -38,25 +38,25 @@ impl Stage {
     }
 }
 
-/// Both directions between two nodes do this.
+/// Sets both directions between two nodes.
 fn between(a: NodeIndex, b: NodeIndex, wire: Wire) -> [Action; 2] {
     [Action::Wire(a, b, wire), Action::Wire(b, a, wire)]
 }
 
-/// C hears nobody, and nobody it.
+/// Sets all directions between C and the other nodes.
 fn without_c(wire: Wire) -> Vec<Action> {
     [between(A, C, wire), between(B, C, wire)].concat()
 }
 
-/// A and B choose values without C. A loses power, and of what it had synced the last milliseconds; then B is cut off,
-/// and A and C are a majority of which neither knows the last values.
+/// A and B choose values without C. A loses power, along with its last `tail_ms` of synced data. Then B is cut off, so A
+/// and C form a majority in which neither knows the latest values.
 pub(super) fn forgotten_votes(tail_ms: u64) -> Vec<Planned> {
     use Nemesis::{LostTail, RegionIsolation, Reset};
     let lost = Action::Data(A, Data::LoseTail(tail_ms));
     Stage::default()
         .begin(1_500, RegionIsolation, &without_c(Wire::Blackhole))
         .begin(4_500, LostTail, &[Action::Kill(A), lost])
-        // What A said before has arrived at B, and never arrives at C.
+        // A's earlier messages have reached B, and will never reach C.
         .begin(4_700, Reset, &between(A, C, Wire::Reset))
         .then(4_700, RegionIsolation, &between(A, B, Wire::Blackhole))
         .then(4_800, Reset, &between(A, C, Wire::Open))
@@ -64,11 +64,11 @@ pub(super) fn forgotten_votes(tail_ms: u64) -> Vec<Planned> {
         .0
 }
 
-/// How much later than usual A hears from B, milliseconds.
+/// The extra delay from B to A, in milliseconds.
 const LATE_MS: u64 = 1_000;
 
-/// A second start of A on one copy of its data: B, which knows the first one, answers late, and hands A's log back later
-/// still. Between the two B is cut off, and A and C are a majority of which neither knows what A and B chose.
+/// A starts twice from the same copy of its data. B knows of the first start, but replies late and returns A's log even
+/// later. In between, B is cut off, so A and C form a majority in which neither knows the values that A and B chose.
 pub(super) fn started_twice() -> Vec<Planned> {
     use Nemesis::{Delay, OldCopy, RegionIsolation, Reset};
     let kept = Action::Data(A, Data::Keep);
@@ -80,30 +80,29 @@ pub(super) fn started_twice() -> Vec<Planned> {
         .begin(800, OldCopy, &[Action::Kill(A), kept, Action::Start(A)])
         .begin(3_000, Delay, &[late])
         .then(3_000, OldCopy, &again)
-        // A link stands after one journey from B to A, B's answer comes with the next, A's log with two more.
+        // Connecting takes one trip from B to A, B's reply takes another, and A's log takes two more.
         .begin(6_000, Reset, &between(A, C, Wire::Reset))
         .then(6_000, RegionIsolation, &between(A, B, Wire::Blackhole))
         .then(6_100, Reset, &between(A, C, Wire::Open))
         .0
 }
 
-/// How much longer a sync of B takes, milliseconds: more than lies between two questions of nodes to each other what they
-/// hold.
+/// The delay of B's syncs, in milliseconds. It exceeds the interval at which nodes query each other's log positions.
 const HELD_MS: u64 = 1_200;
 
-/// C is cut off. B's syncs take long, and its power goes in the middle of one; then A's disk is replaced. What A
-/// acknowledged with B's word for it is on no other disk.
+/// C is cut off. B's syncs are slow, and B loses power during one. Then A's disk is replaced. The writes that A
+/// acknowledged on B's premature confirmation are then on no disk.
 pub(super) fn word_of_the_other() -> Vec<Planned> {
     use Nemesis::{PowerCut, Reset, SlowDisk, WipedNode};
     let slow = Action::Disk(B, Disk::Slow(HELD_MS));
     let cut = Action::Data(B, Data::DropUnsynced);
     let wiped = Action::Data(A, Data::Wipe);
     Stage::default()
-        // Not a black hole: nothing is to come to C afterwards.
+        // Use a reset instead of a black hole, so that nothing reaches C after healing.
         .begin(4_500, Reset, &without_c(Wire::Reset))
         .begin(4_500, SlowDisk, &[slow])
         .begin(6_000, PowerCut, &[Action::Kill(B), cut])
-        // What B said before has arrived at A, and been answered.
+        // B's earlier messages have reached A, and A has replied to its clients.
         .begin(6_200, WipedNode, &[Action::Kill(A), wiped])
         .then(6_200, SlowDisk, &[Action::Disk(B, Disk::Healthy)])
         .then(6_400, Reset, &[Action::HealWires])
@@ -112,7 +111,7 @@ pub(super) fn word_of_the_other() -> Vec<Planned> {
         .0
 }
 
-/// The power of one node after the other goes in the middle of a sync, and of what was not synced a part is there.
+/// Each node in turn loses power during a sync, and keeps part of its unsynced data.
 pub(super) fn torn_often() -> Vec<Planned> {
     const EVERY_MS: u64 = 900;
     (1..=10)

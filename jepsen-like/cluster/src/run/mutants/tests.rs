@@ -5,7 +5,7 @@ use hansa_consistency::mutants::Mutant;
 use super::*;
 
 #[test]
-fn every_rule_has_one_round_and_its_faults_are_possible() {
+fn each_mutant_has_one_round_with_supported_faults() {
     let all = all();
     let names: BTreeSet<&str> = all.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(names.len(), all.len(), "a rule is there twice");
@@ -19,7 +19,7 @@ fn every_rule_has_one_round_and_its_faults_are_possible() {
 }
 
 #[test]
-fn a_stage_is_in_order_and_in_time_and_of_the_kinds_that_its_cell_names() {
+fn stages_are_ordered_fit_the_round_and_match_their_cells() {
     let all = all();
     let staged = all.iter().filter_map(|it| Some((it, it.stage.as_ref()?)));
     let mut count = 0;
@@ -37,7 +37,7 @@ fn a_stage_is_in_order_and_in_time_and_of_the_kinds_that_its_cell_names() {
             let Action::Kill(node) = planned.action else {
                 continue;
             };
-            // Where the power goes with a kill, it is said what becomes of the data.
+            // A kill that cuts the power must be followed by a data fault on the same node.
             let then = stage[at + 1].action;
             assert!(matches!(then, Action::Data(of, _) if of == node), "{name}");
         }
@@ -79,13 +79,13 @@ fn a_binary_that_lacks_a_mutant_is_rejected_with_its_name() {
 }
 
 #[test]
-fn a_program_that_breaks_no_rules_is_refused_with_the_way_to_build_one() {
+fn binary_without_mutants_is_rejected_with_build_instructions() {
     let refused = known_to(Path::new("/bin/true")).unwrap_err().to_string();
     assert!(refused.contains("--features mutants"), "{refused}");
 }
 
 #[test]
-fn each_property_is_named_once_and_the_wait_for_the_end_last() {
+fn properties_are_listed_once_with_settling_last() {
     let finding = |property| Finding::new(property, String::new());
     let findings = ["settles", "durability", "settles"].map(finding);
     assert_eq!(properties(findings.into()), ["durability", "settles"]);

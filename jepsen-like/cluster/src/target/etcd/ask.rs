@@ -22,7 +22,7 @@ use super::{Api, Reads};
 
 /// The error of a delete that found nothing.
 pub(super) const NOTHING_THERE: &str = "NOTHING_THERE";
-/// The error of an answer that is not what etcd's API says.
+/// The error for a reply that violates etcd's API.
 const MALFORMED: &str = "MALFORMED";
 
 /// One request.
@@ -44,10 +44,10 @@ pub(super) enum Answer {
 }
 
 impl EtcdRequest {
-    /// What an intent asks.
+    /// Builds the request for an operation.
     ///
     /// # Errors
-    /// Says why etcd can not be asked this.
+    /// Returns the reason if etcd does not support the operation.
     pub(super) fn of(intent: &Intent, reads: Reads) -> Result<EtcdRequest, String> {
         let key = Bytes::from(intent.key.clone());
         let range_end = Bytes::new();
@@ -74,7 +74,7 @@ impl EtcdRequest {
         }
     }
 
-    /// Asks, and waits for the answer however long it takes.
+    /// Sends the request and waits for the reply without a timeout.
     pub(super) async fn send(self, api: &mut Api) -> Result<Answer, Reply> {
         Ok(match self {
             EtcdRequest::Range(it) => Answer::Range(api.range(it).await?.into_inner()),
@@ -137,13 +137,13 @@ fn compare_and_set(key: &Bytes, swap: &Swap) -> Result<TxnRequest, String> {
             target_union: Some(union),
         }],
         success: vec![operation(Request::RequestPut(put))],
-        // What was there instead is the version of the refusal.
+        // If the condition fails, read the key so that the rejection can report its version.
         failure: vec![operation(Request::RequestRange(found))],
     })
 }
 
 impl Answer {
-    /// Fills the record in.
+    /// Copies the result into a history record.
     pub(super) fn note(self, record: &mut Record) {
         record.status = Status::Ok;
         match self {
@@ -170,7 +170,7 @@ impl Answer {
     }
 }
 
-/// What the reads of a transaction found. A key that is not there stays as it was asked.
+/// Records the results of a transaction's reads. The entries of missing keys stay unchanged.
 fn found_by(record: &mut Record, txn: &TxnResponse) {
     let Some(Datum::Rows(rows)) = &mut record.value else {
         return;
@@ -182,14 +182,14 @@ fn found_by(record: &mut Record, txn: &TxnResponse) {
     }
 }
 
-/// A key and what it holds.
+/// Converts a key-value pair to its history form.
 fn held(found: &KeyValue) -> (String, Held) {
     let key = String::from_utf8_lossy(&found.key).into_owned();
     let (value, etag) = (Some(text(found)), etag(found.mod_revision));
     (key, Held { value, etag })
 }
 
-/// The change of this answer has the revision that the store has after it.
+/// Records a successful write, whose version is the store's revision in the reply.
 fn written(record: &mut Record, header: Option<ResponseHeader>) {
     record.etag = header.and_then(|header| etag(header.revision));
     if record.etag.is_none() {
@@ -203,17 +203,17 @@ fn refused(record: &mut Record, error: &str) {
     record.error = Some(error.to_owned());
 }
 
-/// A revision as a version whose text order is the order of winning; `None` for what is none.
+/// Formats a revision as a version that sorts in revision order. Returns `None` for an invalid revision.
 pub(super) fn etag(revision: i64) -> Option<String> {
     (revision > 0).then(|| format!("{revision:016x}"))
 }
 
-/// The value, as histories have it.
+/// Converts a value to its history form.
 pub(super) fn text(found: &KeyValue) -> String {
     String::from_utf8_lossy(&found.value).into_owned()
 }
 
-/// Notes an error: a failure where it is certain that nothing was done, otherwise nobody knows.
+/// Records an error as a failure if the request certainly had no effect, and otherwise as an unknown outcome.
 pub(super) fn note_error(record: &mut Record, error: &Reply) {
     record.status = match is_certain(error) {
         true => Status::Fail,
@@ -222,9 +222,9 @@ pub(super) fn note_error(record: &mut Record, error: &Reply) {
     record.error = Some(format!("{:?}: {}", error.code(), error.message()));
 }
 
-/// Whether the request did not take effect and never will: it could not be sent, or etcd refused it as such.
+/// Returns whether the request can never take effect, because it was not sent or etcd rejected it outright.
 ///
-/// "Unavailable" is not among them: etcd says so, too, of what it proposed and lost sight of.
+/// "Unavailable" does not qualify, because etcd also returns it for a proposal whose outcome it does not know.
 fn is_certain(error: &Reply) -> bool {
     let refused = matches!(
         error.code(),
@@ -238,7 +238,7 @@ fn is_certain(error: &Reply) -> bool {
     refused || was_not_sent(error)
 }
 
-/// Whether nobody listened. A connection that was there can not be refused any more.
+/// Returns whether the connection was refused, which can happen only before a request is sent.
 fn was_not_sent(error: &Reply) -> bool {
     let mut source = std::error::Error::source(error);
     while let Some(error) = source {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_compare_what_they_name() {
+    fn conditions_compare_the_specified_fields() {
         let compared = |expect| match EtcdRequest::of(&swap(expect), Reads::Serializable).unwrap() {
             EtcdRequest::Txn(txn) => txn.compare[0].clone(),
             other => panic!("{other:?}"),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_depend_on_how_they_are_asked() {
+    fn read_mode_affects_only_reads() {
         for (reads, serializable) in [(Reads::Linearizable, false), (Reads::Serializable, true)] {
             match EtcdRequest::of(&intent(Op::Get, None), reads).unwrap() {
                 EtcdRequest::Range(range) => assert_eq!(range.serializable, serializable),
@@ -342,7 +342,7 @@ mod tests {
             panic!("a batch is a transaction");
         };
         assert_eq!((txn.compare.len(), txn.success.len()), (0, 2));
-        // Scans are weak, and etcd is asked at level strong.
+        // Scans are not strong, and the etcd target supports only strong operations.
         assert!(EtcdRequest::of(&intent(Op::Scan, None), Reads::Linearizable).is_err());
         let mut found = found(7);
         found.kvs[0].key = Bytes::from_static(b"t/b");
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_changed_nothing_and_says_what_it_found() {
+    fn failed_condition_changes_nothing_and_reports_the_current_version() {
         let delete = |deleted| {
             let header = header(9);
             noted(
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_never_sent_failed_and_what_got_lost_is_unknown() {
+    async fn unsent_request_fails_and_lost_request_is_unknown() {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = port.local_addr().unwrap();
         drop(port);

@@ -11,14 +11,14 @@ use super::ask::{self, EtcdRequest};
 use super::{Api, Reads, node_name, region_name};
 use crate::target::{RunClock, TargetClient};
 
-/// The error of an operation that was given up.
+/// The error for an operation that timed out.
 const DEADLINE: &str = "DEADLINE";
-/// The error of an operation that etcd does not have.
+/// The error for an operation that etcd does not support.
 const NOT_SUPPORTED: &str = "NOT_SUPPORTED";
 
 /// One logical client.
 ///
-/// etcd knows no sessions. Whatever is linearizable keeps a session's promises too, so the client is one.
+/// etcd has no sessions. Linearizability implies the session guarantees, so each client counts as one session.
 pub struct EtcdClient {
     process: u64,
     node: NodeIndex,

@@ -20,15 +20,15 @@ use tokio::time::timeout;
 
 use crate::network::Network;
 
-/// Longest request for a tunnel that a door reads, bytes. Go's has about 100.
+/// The maximum size of a `CONNECT` request, in bytes. Go's request has about 100.
 const REQUEST_MAX: usize = 4096;
 /// How long a door waits for such a request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 /// The port of every advertised address.
 const ADVERTISED_PORT: u16 = 2380;
-/// What a door says when the tunnel is there.
+/// The response when the tunnel is established.
 const TUNNEL: &[u8] = b"HTTP/1.1 200 Connection established\r\n\r\n";
-/// What it says when there is none.
+/// The response when the tunnel cannot be established.
 const NO_TUNNEL: &[u8] = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n";
 
 /// The address that a member advertises to its peers, `HOST:PORT`.
@@ -36,14 +36,14 @@ pub(super) fn advertised(member: NodeIndex) -> String {
     format!("192.0.2.{}:{ADVERTISED_PORT}", member + 1)
 }
 
-/// Where one member asks for tunnels to the others. Dropping it ends it and its tunnels.
+/// A member's door: the proxy that opens its tunnels. Dropping it closes the listener and the tunnels.
 pub(super) struct TunnelListener {
     pub(super) address: SocketAddr,
     keeper: JoinHandle<()>,
 }
 
 impl TunnelListener {
-    /// The door of one of so many members.
+    /// Opens the door of one member.
     ///
     /// # Errors
     /// When the system has no port left.
@@ -60,10 +60,10 @@ impl TunnelListener {
         Ok(TunnelListener { address, keeper })
     }
 
-    /// Ends it; returns when its port is free.
+    /// Closes the door and waits until its port is free.
     pub(super) async fn close(mut self) {
         self.keeper.abort();
-        // It was cancelled, or had ended: either way it is gone, and its tunnels with it.
+        // Whether the task was canceled or finished, its tunnels are closed.
         let _ = (&mut self.keeper).await;
     }
 }
@@ -83,15 +83,15 @@ async fn keep(listener: TcpListener, leads: Arc<BTreeMap<String, SocketAddr>>) {
                 Ok((member, _)) => {
                     tunnels.spawn(lead(member, leads.clone()));
                 }
-                // Mostly a lack of file descriptors, which passes.
+                // The usual cause is a temporary lack of file descriptors.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             },
         }
     }
 }
 
-/// Serves one connection of a member until either end is gone. Nothing is told of its errors: to the member they are
-/// what a broken connection is.
+/// Serves one connection of a member until either end closes it. Errors are not reported: the member sees a broken
+/// connection.
 async fn lead(mut member: TcpStream, leads: Arc<BTreeMap<String, SocketAddr>>) {
     let Ok(Ok(request)) = timeout(REQUEST_WITHIN, read_request(&mut member)).await else {
         return;
@@ -110,7 +110,7 @@ async fn lead(mut member: TcpStream, leads: Arc<BTreeMap<String, SocketAddr>>) {
     }
 }
 
-/// Reads up to the empty line. The member says nothing more before it is answered.
+/// Reads up to the empty line. The member sends nothing more until it receives the response.
 async fn read_request(member: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
@@ -121,7 +121,7 @@ async fn read_request(member: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(request)
 }
 
-/// The `HOST:PORT` that a request wants a tunnel to.
+/// Extracts the target `HOST:PORT` from a `CONNECT` request.
 fn asked_for(request: &[u8]) -> Option<&str> {
     let line = std::str::from_utf8(request).ok()?.lines().next()?;
     let mut words = line.split(' ');
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_for_a_tunnel_names_its_end() {
+    fn connect_target_is_parsed() {
         let request = b"CONNECT 192.0.2.2:2380 HTTP/1.1\r\nHost: 192.0.2.2:2380\r\n\r\n";
         assert_eq!(asked_for(request), Some(advertised(1).as_str()));
         assert_eq!(
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(asked_for(b"\xff\r\n\r\n"), None);
     }
 
-    /// A member that greets whoever comes.
+    /// Starts a fake member that sends its name on every connection.
     async fn greeter(name: &'static [u8]) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -163,7 +163,7 @@ mod tests {
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut all = Vec::new();
         let patience = Duration::from_secs(30);
-        // A reset ends it like an end of file.
+        // Treat a reset as the end of the stream.
         let _ = timeout(patience, stream.read_to_end(&mut all))
             .await
             .unwrap();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_door_leads_into_the_link_of_its_pair_only() {
+    async fn door_connects_only_to_the_link_of_its_pair() {
         let listen = [greeter(b"zero").await, greeter(b"one").await];
         let network = Network::proxies(&listen, |_, _| Duration::ZERO).await;
         let mut network = network.unwrap();

@@ -14,40 +14,40 @@ use tokio::process::Command;
 use crate::cluster::data;
 use crate::cluster::process::{self, Process, Termination, mortal};
 
-/// How long a member may take to stop by itself before it is killed. A leader first looks for a successor.
+/// How long a member may take to shut down before it is killed. A leader first transfers its leadership.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a member is started with, the same each time.
+/// The arguments for every start of a member.
 pub(super) struct Launch {
     /// The `etcd` binary.
     pub(super) program: PathBuf,
     /// Its name in the cluster.
     pub(super) name: String,
-    /// Where its data and its log are.
+    /// The directory for its data and log.
     pub(super) folder: PathBuf,
     /// Where it listens for clients.
     pub(super) clients: SocketAddr,
     /// Where it listens for peers.
     pub(super) peers: SocketAddr,
-    /// What it advertises to peers, `HOST:PORT`.
+    /// The `HOST:PORT` that it advertises to peers.
     pub(super) advertised: String,
-    /// Where it asks for tunnels to peers.
+    /// The address of its door, the proxy for its connections to peers.
     pub(super) door: SocketAddr,
-    /// All members, as etcd wants them.
+    /// The list of all members, in etcd's format.
     pub(super) cluster: String,
-    /// Between two heartbeats of a leader.
+    /// The heartbeat interval.
     pub(super) heartbeat: Duration,
-    /// Without a heartbeat for so long, a member stands for election.
+    /// The election timeout.
     pub(super) election: Duration,
 }
 
 impl Launch {
-    /// The file that everything it prints goes to.
+    /// Returns the file that receives the member's output.
     fn log(&self) -> PathBuf {
         self.folder.join("log")
     }
 
-    /// Where its data is.
+    /// Returns the data directory.
     pub(super) fn data(&self) -> PathBuf {
         self.folder.join("data")
     }
@@ -87,21 +87,21 @@ impl Launch {
         let mut command = mortal(&self.program);
         command
             .args(self.arguments(standing))
-            // Variables are settings of etcd, and proxies of Go: only these are meant.
+            // etcd and Go read settings from the environment, so pass only the intended variables.
             .env_clear()
             .env("HTTPS_PROXY", format!("http://{}", self.door));
         command
     }
 }
 
-/// What a member is to its cluster.
+/// A member's relationship to its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberState {
-    /// It was there from the beginning.
+    /// The member is part of the initial cluster.
     Founder,
-    /// It lost its data. It may not come back as who it was: it has forgotten whom it voted for.
+    /// The member lost its data. It must not rejoin with its old identity, because it has forgotten its votes.
     Lost,
-    /// It was added in the place of one that lost its data.
+    /// The member replaces one that lost its data.
     Added,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Member {
     process: Option<Process>,
     /// How often its process was started.
     pub(super) starts: u64,
-    /// How it ended although nobody ended it, since the last question.
+    /// The unexpected exits that have not been reported yet.
     deaths: Vec<String>,
 }
 
@@ -128,10 +128,10 @@ impl Member {
         }
     }
 
-    /// Starts it; nothing where it runs.
+    /// Starts the process, unless it is running.
     ///
     /// # Errors
-    /// When it lost its data, its log can not be opened, or the process not be started.
+    /// Fails if the member lost its data, its log cannot be opened, or the process cannot be started.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(!self.is_lost(), "{} lost its data", self.launch.name);
         self.look();
@@ -145,10 +145,10 @@ impl Member {
         Ok(())
     }
 
-    /// Ends it by SIGKILL and waits for it; nothing where it does not run.
+    /// Kills the process with SIGKILL and waits for it, if it is running.
     ///
     /// # Errors
-    /// When it can not be waited for.
+    /// Fails if waiting for the process fails.
     pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
         self.look();
         match self.process.take() {
@@ -157,8 +157,8 @@ impl Member {
         }
     }
 
-    /// Asks it to end and waits for it; after 5 s it is killed. Nothing where it does not run. One that ends neither well
-    /// nor by the signal, which is how etcd ends when it has closed everything, died of something else.
+    /// Stops a running process with SIGTERM, and kills it after 5 s. After a clean shutdown, etcd exits successfully or
+    /// by the signal itself. Any other exit is recorded as a death.
     pub(super) async fn stop(&mut self) {
         self.look();
         let Some(mut process) = self.process.take() else {
@@ -169,15 +169,15 @@ impl Member {
             Termination::Itself(status) if !status.success() && !by_term(status) => {
                 self.died(&format!("{status} after SIGTERM"));
             }
-            // While it is cut off it may wait for the others for longer.
+            // A member that is cut off may wait longer for its peers.
             Termination::Itself(_) | Termination::Unheard | Termination::Killed => {}
         }
     }
 
-    /// Takes its data away.
+    /// Deletes the member's data.
     ///
     /// # Errors
-    /// When it runs, or the data can not be removed.
+    /// Fails if the process is running or the data cannot be removed.
     pub(super) fn wipe(&mut self) -> anyhow::Result<()> {
         self.look();
         let name = &self.launch.name;
@@ -186,20 +186,20 @@ impl Member {
         data::wipe(&self.launch.data())
     }
 
-    /// Whether its data was taken away, and nothing has been added in its place.
+    /// Returns whether the member's data was deleted and it has not been replaced yet.
     pub(super) fn is_lost(&self) -> bool {
         self.standing == MemberState::Lost
     }
 
-    /// It was added to the cluster in the place of what it was.
+    /// Records that the member was added to the cluster as a replacement.
     pub(super) fn was_added(&mut self) {
         self.standing = MemberState::Added;
     }
 
-    /// Lets it stand still; nothing where it does not run. Returns when all its threads do, or it has ended.
+    /// Pauses a running process, and waits until all its threads have stopped or it has exited.
     ///
     /// # Errors
-    /// When it does not stand within 5 s.
+    /// Fails if the process does not stop within 5 s.
     pub(super) async fn pause(&mut self) -> anyhow::Result<()> {
         self.look();
         match &mut self.process {
@@ -208,10 +208,10 @@ impl Member {
         }
     }
 
-    /// Lets it go on; nothing where it does not run.
+    /// Resumes the process, if there is one.
     ///
     /// # Errors
-    /// Those of the process.
+    /// Returns any error from resuming the process.
     pub(super) async fn resume(&mut self) -> anyhow::Result<()> {
         self.look();
         match &mut self.process {
@@ -220,31 +220,31 @@ impl Member {
         }
     }
 
-    /// Its process id, also of one that just ended.
+    /// Returns the process ID, even if the process has just exited.
     pub(super) fn process_id(&self) -> Option<u32> {
         self.process.as_ref().map(Process::id)
     }
 
-    /// Whether its process is there.
+    /// Returns whether the process is alive.
     pub(super) fn runs(&mut self) -> bool {
         self.look();
         self.process.is_some()
     }
 
-    /// How it ended although nobody ended it, since the last question; in words.
+    /// Describes the unexpected exits since the last call.
     pub(super) fn deaths(&mut self) -> Vec<String> {
         self.look();
         std::mem::take(&mut self.deaths)
     }
 
-    /// What its process and its data use: memory and disk in bytes, open files. `None` where it does not run.
+    /// Returns the memory bytes, disk bytes and open files, or `None` if the process is not running.
     pub(super) fn usage(&mut self) -> Option<(u64, u64, u64)> {
         self.look();
         let (memory, files) = process::used(self.process.as_ref()?.id())?;
         Some((memory, data::bytes(&self.launch.data()), files))
     }
 
-    /// Notes an end that nobody asked for.
+    /// Records an unexpected exit.
     fn look(&mut self) {
         if let Some(status) = self.process.as_mut().and_then(Process::ended) {
             self.process = None;
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
     use crate::cluster::process::in_path;
 
-    /// A member whose program is another.
+    /// Returns a member that runs another program instead of etcd.
     fn member(program: &str) -> (Member, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_that_nobody_asked_for_is_told_once_with_its_last_words() {
-        // It prints its arguments and ends.
+    async fn unexpected_exit_is_reported_once_with_its_last_output() {
+        // `echo` prints its arguments and exits.
         let (mut member, _folder) = member("echo");
         member.start().unwrap();
         let give_up = Instant::now() + Duration::from_secs(30);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn how_it_ends_when_it_is_told_to_is_judged() {
+    async fn exit_status_after_sigterm_is_checked() {
         use std::os::unix::fs::PermissionsExt as _;
         for (ends, wrong) in [
             ("exit 0", false),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_run_can_be_told_anything() {
+    async fn stopped_member_accepts_every_action() {
         let (mut member, _folder) = member("echo");
         member.kill().await.unwrap();
         member.stop().await;
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_lost_its_data_comes_back_as_somebody_else_only() {
+    async fn wiped_member_restarts_only_with_a_new_identity() {
         let (mut member, _folder) = member("sleep");
         fs::create_dir_all(member.launch.data().join("member")).unwrap();
         member.wipe().unwrap();

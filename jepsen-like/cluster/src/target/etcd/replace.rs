@@ -11,14 +11,14 @@ use tonic::transport::Channel;
 use super::api::cluster_client::ClusterClient;
 use super::api::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 
-/// Between two attempts. etcd refuses until the others have been connected for 5 s.
+/// The pause between attempts. etcd rejects the change until the other members have been connected for 5 s.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Replaces the member that advertises this peer URL by an empty one, which is not started yet. After an error it can be
-/// repeated.
+/// Replaces the member that advertises this peer URL with an empty member, without starting it. The call can be repeated
+/// after an error.
 ///
 /// # Errors
-/// What was wrong the last time, after `within`.
+/// Returns the last error after `within`.
 pub(super) async fn replace(
     through: &ClusterClient<Channel>,
     peer_url: &str,
@@ -41,7 +41,7 @@ pub(super) async fn replace(
 
 async fn attempt(mut api: ClusterClient<Channel>, peer_url: &str) -> Result<(), tonic::Status> {
     let list = api.member_list(MemberListRequest {}).await?.into_inner();
-    // Also one that an earlier attempt added and that was never started.
+    // This also removes a member that an earlier attempt added but never started.
     let mut all = list.members.into_iter();
     if let Some(old) = all.find(|member| member.peer_urls.iter().any(|it| it == peer_url)) {
         api.member_remove(MemberRemoveRequest { id: old.id })

@@ -16,12 +16,12 @@ use crate::target::{FINAL_PROCESS, RunClock};
 
 /// How long one request of the harness may take.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks whether the members agree.
+/// The interval at which to poll whether the members agree.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Final reads under way at a member at a time.
+/// The maximum number of concurrent final reads per member.
 const AT_ONCE: usize = 16;
 
-/// Asks a member within [`PATIENCE`].
+/// Sends a request to a member, with the timeout [`PATIENCE`].
 async fn ask(
     mut api: Api,
     member: NodeIndex,
@@ -35,31 +35,31 @@ async fn ask(
     }
 }
 
-/// Asks every member the same at once.
+/// Sends the same request to all members concurrently.
 async fn ask_all(members: &[Api], range: &RangeRequest) -> Result<Vec<RangeResponse>, String> {
     let all = members.iter().enumerate();
     try_join_all(all.map(|(member, api)| ask(api.clone(), member, range.clone()))).await
 }
 
-/// Waits until every member serves linearizable reads and all hold the same at the same revision. Returns how long that
-/// took.
+/// Waits until every member serves linearizable reads and all have the same data at the same revision. Returns the time
+/// taken.
 ///
 /// # Errors
-/// What was still missing after `within`.
+/// Returns a description of the unmet condition after `within`.
 pub(super) async fn settle(members: &[Api], within: Duration) -> Result<Duration, String> {
     until(members, within, true).await
 }
 
-/// Waits until every member serves linearizable reads and has every revision that any had when it was asked. What they
-/// hold is not read: there may be millions of keys. Returns how long that took.
+/// Waits until every member serves linearizable reads and has the newest revision. Does not compare the data, which may
+/// have millions of keys. Returns the time taken.
 ///
 /// # Errors
-/// What was still missing after `within`.
+/// Returns a description of the unmet condition after `within`.
 pub(super) async fn catch_up(members: &[Api], within: Duration) -> Result<Duration, String> {
     until(members, within, false).await
 }
 
-/// Looks again and again whether all members agree, in all that they hold or in their revisions only.
+/// Polls until all members agree: on all data if `in_all` is set, and otherwise only on their revisions.
 async fn until(members: &[Api], within: Duration, in_all: bool) -> Result<Duration, String> {
     let begun = Instant::now();
     loop {
@@ -77,7 +77,7 @@ async fn until(members: &[Api], within: Duration, in_all: bool) -> Result<Durati
 /// Waits until a member serves a linearizable read.
 ///
 /// # Errors
-/// Why it did not, after `within`.
+/// Returns the last error after `within`.
 pub(super) async fn serves(api: &Api, member: NodeIndex, within: Duration) -> Result<(), String> {
     let begun = Instant::now();
     let mut one = ask::read_all(Reads::Linearizable);
@@ -103,7 +103,7 @@ fn reached(held: &[RangeResponse], newest: i64) -> Result<(), String> {
 }
 
 async fn agree(members: &[Api], in_all: bool) -> Result<(), String> {
-    // A linearizable read is answered when its member has caught up with a majority.
+    // A member answers a linearizable read only after it has caught up with a majority.
     let mut one = ask::read_all(Reads::Linearizable);
     one.limit = 1;
     let newest = ask_all(members, &one).await?;
@@ -115,7 +115,7 @@ async fn agree(members: &[Api], in_all: bool) -> Result<(), String> {
     let held = ask_all(members, &held).await?;
     reached(&held, newest)?;
     for (member, holds) in held.iter().enumerate().filter(|_| in_all) {
-        // Compared and not digested: this is done ten times a second.
+        // Compare directly instead of computing digests, because this runs ten times a second.
         if revision(holds) != revision(&held[0]) || holds.kvs != held[0].kvs {
             return Err(format!("{} and {} differ", node_name(member), node_name(0)));
         }
@@ -142,7 +142,7 @@ fn digest(range: &RangeResponse) -> String {
     format!("{:016x}", hash.digest())
 }
 
-/// Every key as every member shows it, linearizably, and a digest of what every member has itself.
+/// Reads every key linearizably at every member, and computes a digest of each member's local data.
 pub(super) async fn finals(members: &[Api], keys: &[String], clock: RunClock) -> Vec<Record> {
     let all = members.iter().cloned().enumerate();
     let lines = all.map(|(member, api)| finals_of(api, member, keys.to_vec(), clock));
@@ -189,7 +189,7 @@ async fn digest_of(api: Api, member: NodeIndex, clock: RunClock) -> Record {
     record
 }
 
-/// The term of the newest election that any member knows of; 0 when none answers.
+/// Returns the highest Raft term of any member, or 0 if none responds.
 pub(super) async fn term(members: &[Api]) -> u64 {
     let all = members.iter().enumerate();
     let mut range = ask::read_all(Reads::Serializable);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_behind_is_named() {
+    fn lagging_member_is_named() {
         let held = [holds("a", "b", 3), RangeResponse::default()];
         assert_eq!(reached(&held, 0), Ok(()));
         let why = reached(&held, 3).unwrap_err();

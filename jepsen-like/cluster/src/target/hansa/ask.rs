@@ -15,51 +15,50 @@ use hansa_jepsen_check::workload::keyspaces::{self, MAPS};
 use hansa_jepsen_check::workload::{split_key, split_row};
 use serde_json::json;
 
-/// Elements in a page of a set, and rows in one of a register key. Less than there are, so that a whole one takes
-/// several.
+/// The page size for a set's elements and a key's rows. It is small, so that a complete read needs several pages.
 const PAGE: u32 = 2;
-/// Rows in a page of a whole keyspace.
+/// The page size for a scan of a whole keyspace.
 const WHOLE_PAGE: u32 = 100;
 
-/// The shortest time that a page is given, when the deadline has passed while earlier ones came.
+/// The minimum timeout of a page, used if earlier pages have consumed the whole deadline.
 const SHORTEST: Duration = Duration::from_millis(1);
 
-/// What a reply says, for the history.
+/// The parts of a reply that the history records.
 pub(super) struct Answer {
     value: Option<Datum>,
     etag: Option<String>,
     receipt: Receipt,
-    /// What is wrong with it although it succeeded.
+    /// A defect in an otherwise successful reply.
     error: Option<&'static str>,
 }
 
-/// What a write is named by.
+/// The request ID of a write.
 pub(super) enum WriteIdentity<'a> {
-    /// A request id of its own.
+    /// A new request ID.
     Fresh,
     /// No request id.
     Without,
-    /// That of an earlier call whose outcome is unknown.
+    /// The request ID of an earlier call whose outcome is unknown.
     Again(&'a Unfinished),
 }
 
-/// How to ask.
+/// The options of a call.
 pub(super) struct RequestOptions<'a> {
     pub(super) level: Consistency,
-    /// All attempts, and all pages, together.
+    /// The total time for all attempts and pages.
     pub(super) deadline: Duration,
     pub(super) ack_regions: u8,
-    /// Of a map: the field.
+    /// The field to access, for a map.
     pub(super) field: Option<Field>,
-    /// Of writes only.
+    /// Applies only to writes.
     pub(super) naming: WriteIdentity<'a>,
 }
 
 impl RequestOptions<'_> {
-    /// One call.
+    /// Executes one call.
     ///
     /// # Errors
-    /// Those of the call.
+    /// Returns the call's error.
     pub(super) async fn ask<R: 'static>(
         &self,
         call: Call<R>,
@@ -70,7 +69,7 @@ impl RequestOptions<'_> {
         call.ack_regions(self.ack_regions).await.map(answer)
     }
 
-    /// The call, about the field if there is one.
+    /// Directs the call to the map field, if there is one.
     fn named<R>(&self, call: Call<R>) -> Call<R> {
         match &self.field {
             Some(field) => call.field(field.clone()),
@@ -78,10 +77,10 @@ impl RequestOptions<'_> {
         }
     }
 
-    /// One write.
+    /// Executes one write.
     ///
     /// # Errors
-    /// Those of the call.
+    /// Returns the call's error.
     pub(super) async fn write(
         &self,
         call: Call<Written>,
@@ -95,10 +94,10 @@ impl RequestOptions<'_> {
         self.ask(call, answer).await
     }
 
-    /// Every page of a set.
+    /// Reads all pages of a set.
     ///
     /// # Errors
-    /// That of the first page that fails.
+    /// Returns the error of the first page that fails.
     pub(super) async fn all(&self, call: Call<Members>) -> Result<Answer, Error> {
         let mut elements = Vec::new();
         let receipt = self.pages(call.page_size(PAGE), |page| {
@@ -113,10 +112,10 @@ impl RequestOptions<'_> {
         })
     }
 
-    /// Every page of a scan; of its rows those whose key begins with `start`.
+    /// Reads all pages of a scan, and keeps the rows whose key begins with `start`.
     ///
     /// # Errors
-    /// That of the first page that fails.
+    /// Returns the error of the first page that fails.
     pub(super) async fn scan(&self, call: Call<Page>, start: &str) -> Result<Answer, Error> {
         let (space, name) = split_key(start);
         let page = if name.contains('/') { PAGE } else { WHOLE_PAGE };
@@ -140,7 +139,7 @@ impl RequestOptions<'_> {
         })
     }
 
-    /// Asks for page after page. What all are worth together.
+    /// Fetches all pages and returns their combined receipt.
     async fn pages<R: Paged>(
         &self,
         call: Call<R>,
@@ -167,12 +166,12 @@ impl RequestOptions<'_> {
     }
 }
 
-/// A bare key as the SDK has it.
+/// Converts a key without a keyspace to an SDK key.
 pub(super) fn key_of(name: &str) -> Key {
     Key::from(split_row(name))
 }
 
-/// The key that a call about `KEYSPACE/KEY` names, and of a map the field.
+/// Converts `KEYSPACE/KEY` to an SDK key and, for a map, a field.
 pub(super) fn addressed(name: &str) -> (Key, Option<Field>) {
     let (space, key) = split_key(name);
     let (partition, sort) = split_row(key);
@@ -192,7 +191,7 @@ pub(super) fn addressed(name: &str) -> (Key, Option<Field>) {
     }
 }
 
-/// What a field is called behind the slash of a key.
+/// Returns a field's name as it appears after the slash in a history key.
 fn field_key(field: &Field) -> Option<String> {
     let (field_type, name) = match field {
         Field::Register(name) => (FieldType::Register, name),
@@ -203,7 +202,7 @@ fn field_key(field: &Field) -> Option<String> {
     keyspaces::field_key(field_type, &text(name))
 }
 
-/// The `KEYSPACE/KEY` of a scanned row, and what it holds.
+/// Returns a scanned row's `KEYSPACE/KEY` and contents.
 fn listed(space: &str, row: &Row) -> (String, Held) {
     let partition = text(&row.key.partition);
     let sort = row.field.as_ref().and_then(field_key);
@@ -222,7 +221,7 @@ fn held(value: Option<&Value>, etag: &Etag) -> Held {
     Held { value, etag }
 }
 
-/// What a page of the rows under one partition key shows.
+/// Converts a page of one partition key's rows to an answer.
 pub(super) fn page(space: &str, page: &Page) -> Answer {
     let mut rows: BTreeMap<String, Held> = BTreeMap::new();
     for row in &page.rows {
@@ -242,7 +241,7 @@ pub(super) fn page(space: &str, page: &Page) -> Answer {
     }
 }
 
-/// A write of a bundle's registers, under conditions.
+/// Builds a conditional write to a bundle's registers.
 pub(super) fn altered(partition: &str, asked: &Alteration) -> Atomic {
     let all = Atomic::of(partition);
     let all = asked
@@ -261,7 +260,7 @@ pub(super) fn altered(partition: &str, asked: &Alteration) -> Atomic {
         })
 }
 
-/// What a page shows of a bundle's registers: of those that were asked for.
+/// Extracts the requested registers of a bundle from a page.
 pub(super) fn registers(asked: &BTreeMap<String, Held>, page: &Page) -> Answer {
     let held = |register: &String| {
         let mut rows = page.rows.iter();
@@ -277,7 +276,7 @@ pub(super) fn registers(asked: &BTreeMap<String, Held>, page: &Page) -> Answer {
     }
 }
 
-/// What one register of a bundle holds.
+/// Converts a read of one register of a bundle to an answer.
 pub(super) fn register(name: &str, it: Got) -> Answer {
     let value = it.bytes().map(|bytes| shown(bytes));
     let held = Held { value, etag: None };
@@ -302,7 +301,7 @@ pub(super) fn together(partition: &str, changes: &BTreeMap<String, Change>) -> A
     })
 }
 
-/// The rows of a batch, of the keys that were asked for.
+/// Extracts the requested rows from a batch.
 pub(super) fn batch(asked: &BTreeMap<String, Held>, it: Batch) -> Answer {
     let rows = it.rows.iter();
     let rows = rows.map(|found| held(found.value.as_ref(), &found.etag));
@@ -345,7 +344,7 @@ pub(super) fn level(level: Level) -> Consistency {
     }
 }
 
-/// A condition as the SDK takes it. A version that is none is asked for as one that no row has.
+/// Converts a condition for the SDK. An invalid version becomes a version that no row has.
 pub(super) fn wanted(expect: &history::Expect) -> Expect {
     match expect {
         history::Expect::Absent => Expect::Absent,
@@ -357,8 +356,7 @@ pub(super) fn wanted(expect: &history::Expect) -> Expect {
     }
 }
 
-/// The bytes of a register that has this value in the history. One in ten is long: such values are torn, cut up and compressed where
-/// short ones are not.
+/// Encodes a history value as register bytes. One in ten values is long, to exercise torn writes, splitting and compression.
 pub(super) fn stored(value: &str) -> Bytes {
     const LONG_BYTES: usize = 10_000;
     if !value.ends_with('7') {
@@ -369,7 +367,7 @@ pub(super) fn stored(value: &str) -> Bytes {
     long.into()
 }
 
-/// And back. What nobody stored so is shown as it is.
+/// Reverses `stored`. Bytes that `stored` cannot have produced are returned as they are.
 fn shown(bytes: &[u8]) -> String {
     let first = bytes.split(|byte| *byte == b'|').next().map(text);
     let first = first.filter(|value| stored(value) == bytes);
@@ -393,7 +391,7 @@ pub(super) fn written(it: Written) -> Answer {
     }
 }
 
-/// A write to siblings, in the place of what the read of this etag has shown.
+/// Makes a write replace the siblings that the read with this etag returned.
 pub(super) fn resting(call: Call<Written>, read: Option<&str>) -> Call<Written> {
     match read.and_then(|etag| etag.parse().ok()) {
         Some(read) => call.context(read),
@@ -411,7 +409,7 @@ pub(super) fn siblings(it: Got) -> Answer {
     }
 }
 
-/// Counters and sets have no versions that a history wants.
+/// Converts the result of a counter or set write. The history does not record their versions.
 pub(super) fn counted(it: Written) -> Answer {
     Answer {
         etag: None,
@@ -430,7 +428,7 @@ pub(super) fn got(it: Got) -> Answer {
 
 pub(super) fn total(it: Got) -> Answer {
     Answer {
-        // A counter that nobody wrote is at zero.
+        // A counter that was never written is zero.
         value: Some(Datum::Integer(it.total().unwrap_or(0))),
         etag: None,
         receipt: it.receipt,
@@ -456,7 +454,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_values_come_back_and_damaged_ones_do_not_pass_for_them() {
+    fn long_values_round_trip_and_damaged_values_do_not() {
         for value in ["v1", "v17", "7", "v70"] {
             let bytes = stored(value);
             assert_eq!(bytes.len() == 10_000, value.ends_with('7'), "{value}");

@@ -19,22 +19,22 @@ use super::ask::{
 };
 use crate::target::{RunClock, TargetClient};
 
-/// A client of a Hansa cluster. The SDK gives a write that wants it a request id, and repeats it by itself where that is
-/// safe: all of that is one line of the history.
+/// A client of a Hansa cluster. The SDK assigns request IDs where needed and retries automatically where that is safe.
+/// All attempts of a call form one history line.
 pub struct HansaClient {
     process: u64,
     seats: Arc<Vec<NodeClient>>,
     node: NodeIndex,
     session: Session,
-    /// Whether the session still runs on the client of a node that was asked before.
+    /// Whether the session is still attached to the previous node's client.
     moved: bool,
     /// When the last operation completed.
     last_ns: u64,
-    /// The last operation, when it had a request id and nobody knows what became of it.
+    /// The last operation, if it had a request ID and its outcome is unknown.
     unfinished: Option<(Intent, Unfinished)>,
 }
 
-/// A call of the client itself, or of its session.
+/// Builds a call on either the client or its session.
 macro_rules! call {
     ($this:expr, $tie:expr, $operation:ident ( $($argument:expr),* )) => {
         match $tie {
@@ -47,7 +47,7 @@ macro_rules! call {
 mod further;
 
 impl HansaClient {
-    /// A client with a new session. The node must be one of the seats.
+    /// Creates a client with a new session. `node` must be an index into `seats`.
     pub(super) fn new(process: u64, seats: Arc<Vec<NodeClient>>, node: NodeIndex) -> HansaClient {
         HansaClient {
             process,
@@ -60,7 +60,7 @@ impl HansaClient {
         }
     }
 
-    /// Takes the session to the node that is asked from now on.
+    /// Moves the session to the current node.
     async fn arrive(&mut self) -> Result<(), Error> {
         if self.moved {
             let exported = self.session.export().await;
@@ -69,15 +69,15 @@ impl HansaClient {
         Ok(())
     }
 
-    /// Goes on with an exported session at the node that is asked from now on. One that does not let itself be resumed
-    /// has not arrived: the next operation tries again, and none asks another node than its line says.
+    /// Resumes an exported session at the current node. After a failure, the next operation tries again, so no operation
+    /// goes to a different node than its history line states.
     fn resume(&mut self, exported: &str) -> Result<(), Error> {
         self.session = self.seats[self.node].client.resume(exported)?;
         self.moved = false;
         Ok(())
     }
 
-    /// The session's token as histories have it; nothing before the first reply.
+    /// Returns the session token in history form, or `None` before the first reply.
     async fn token(&self) -> Option<String> {
         let token = self.session.token().await;
         (!token.is_empty()).then(|| STANDARD_NO_PAD.encode(token))
@@ -148,7 +148,7 @@ impl HansaClient {
         }
     }
 
-    /// One line of the history.
+    /// Executes an operation and returns its history line.
     async fn attempt(
         &mut self,
         intent: &Intent,
@@ -175,7 +175,7 @@ impl HansaClient {
         record.node = Some(seat.name.clone());
         record.complete_ns = Some(complete_ns);
         record.token_in = token_in;
-        // Of an eventual write that failed the session keeps nothing.
+        // A failed eventual write does not update the session.
         if intent.tie == Tie::Carries || (intent.tie == Tie::Keeps && outcome.is_ok()) {
             record.token_out = self.token().await;
         }
@@ -188,7 +188,7 @@ impl HansaClient {
 
 impl TargetClient for HansaClient {
     fn move_to(&mut self, node: NodeIndex) {
-        // Nodes that do not exist are nobody to move to.
+        // Ignore a node that does not exist.
         if node < self.seats.len() && node != self.node {
             self.node = node;
             self.moved = true;
@@ -216,8 +216,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_session_that_could_not_be_resumed_has_not_arrived() {
-        // Nobody listens there, and nobody is asked.
+    async fn session_that_fails_to_resume_does_not_move() {
+        // The test never connects to this address.
         let url = "http://127.0.0.1:9";
         let seats = vec![
             seat("eu", "eu-1", url, None).await.unwrap(),

@@ -18,16 +18,16 @@ use super::state::{Admins, Digests, difference};
 use super::{NodeClient, PollDeadline};
 use crate::target::{FINAL_PROCESS, RunClock};
 
-/// Reads under way at a time in each region.
+/// The number of concurrent reads per region.
 const READERS: usize = 8;
 
-/// How long a read may take. Nothing is broken any more.
+/// The timeout of a read. All faults have healed by then.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long the digests may differ while a background write replicates.
 const DIGESTS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 
-/// What every region shows of these keys, and the digests of every node. `urls` say where each node listens.
+/// Reads these keys in every region, and the digests of every node. `urls` has each node's address.
 pub(super) async fn all(
     seats: &[NodeClient],
     layout: Layout,
@@ -63,7 +63,7 @@ async fn wait_for_replication(
     }
 }
 
-/// What every region shows of these keys. The nodes of a region take turns.
+/// Reads these keys in every region, using the region's nodes in turn.
 async fn states(
     seats: &[NodeClient],
     layout: Layout,
@@ -122,7 +122,7 @@ async fn read(seat: &NodeClient, name: &str, record: &mut Record) {
     finish(record, outcome);
 }
 
-/// A node's digests as lines; one failed line when it did not say them.
+/// Converts a node's digests to history lines, or to one failed line if the request failed.
 fn digests(seat: &NodeClient, digests: Result<Digests, String>, clock: RunClock) -> Vec<Record> {
     let now = clock.now_ns();
     let line = |status| {

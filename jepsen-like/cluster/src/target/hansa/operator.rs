@@ -15,27 +15,27 @@ use tokio::task::JoinHandle;
 use super::PollDeadline;
 use crate::cluster::Cluster;
 
-/// How long a step waits for the nodes to tell their topologies: other faults wait with it.
+/// How long a step waits for the nodes to report their topologies. The wait also delays other faults.
 const LOOK_WITHIN: Duration = Duration::from_millis(300);
 
 /// How long to wait for a node's topology after all faults are healed. Every node must respond, even on a slow machine.
 const HEALED_LOOK_WITHIN: Duration = Duration::from_secs(5);
 
-/// Longer than a node tries to have a change decided.
+/// The timeout of a topology change. It exceeds the time for which a node tries to commit the change.
 const APPLY_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long it may take to get back to the first topology once all is healed: two moves, and a node that starts.
+/// The time allowed for restoring the original topology after healing, which can take two rebalancings and a node startup.
 const RESTORED_WITHIN: Duration = Duration::from_secs(90);
 
-/// One in so many steps takes back the move that it finds.
+/// One in this many steps rolls back a rebalancing that is in progress.
 const BACK_ONE_IN: u8 = 8;
 
-/// What is remembered between steps.
+/// The state that persists between steps.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// What was asked last; its outcome is whether two changes of one epoch were both made.
+    /// The latest requests. The task returns whether two changes of the same epoch both succeeded.
     asked: Option<JoinHandle<bool>>,
-    /// The newest version of the configuration that was seen: an older one may lack a node that is back.
+    /// The newest configuration version seen. An older version may omit a node that has rejoined.
     version: u64,
     /// The epoch in which the nodes that had left were last given an empty disk.
     wiped_in: u64,
@@ -52,14 +52,14 @@ struct Placement {
     keyspaces: BTreeMap<String, (usize, u32)>,
 }
 
-/// The newest topology, and who told it.
+/// The newest topology, and the nodes that reported it.
 struct View {
     topology: TopologyReply,
     told_by: Vec<NodeIndex>,
 }
 
 impl Operator {
-    /// Begins the next change, if the last one was answered. It is about this node, and `choice` says what it is.
+    /// Starts the next change, if the previous one has been answered. `node` and `choice` select the change.
     pub(super) async fn step(
         &mut self,
         cluster: &mut Cluster,
@@ -97,7 +97,7 @@ impl Operator {
         Ok(Effect::Changed)
     }
 
-    /// Returns when all nodes go by the first topology again.
+    /// Restores the original topology and waits until all nodes use it.
     pub(super) async fn restore(&mut self, cluster: &mut Cluster) -> Result<(), Refused> {
         self.hear_outcome().await?;
         let (patience, mut is_decided) = (PollDeadline::new(RESTORED_WITHIN), false);
@@ -107,7 +107,7 @@ impl Operator {
                 Some(it) if is_decided => {
                     self.has_begun = it.told_by.len() < cluster.layout().nodes()
                 }
-                // Also where it looks like the first: a change that was left undecided may be about to follow.
+                // Apply it even if the topology looks original, because an undecided change could still take effect.
                 Some(it) => {
                     let reply =
                         apply(cluster, it.told_by[0], first(cluster)?, it.topology.epoch).await;
@@ -136,7 +136,8 @@ impl Operator {
         }
     }
 
-    /// What the nodes that stay tell, unless a newer version was seen. Nodes that have left are made ready to come back.
+    /// Returns the topology that the members report, unless a newer version was seen earlier. Wipes removed nodes so that they
+    /// can rejoin.
     async fn look(
         &mut self,
         cluster: &mut Cluster,
@@ -199,7 +200,8 @@ fn first(cluster: &Cluster) -> Result<ApplyTopologyRequest, Refused> {
     })
 }
 
-/// Two changes of the first topology, of which one at most can be made. Each leaves a keyspace two regions that vote at least.
+/// Returns two competing changes to the original topology, of which at most one can succeed. Both leave every keyspace at
+/// least two voting regions.
 fn two_changes(
     cluster: &Cluster,
     topology: &TopologyReply,
@@ -250,7 +252,7 @@ fn two_changes(
     from.take(changes.len().min(2)).map(request).collect()
 }
 
-/// Asks a node for a change of this epoch; `None` where it was refused, or is not known to be made.
+/// Requests a change of this epoch from a node. Yields `None` if the change was rejected or its outcome is unknown.
 fn apply(
     cluster: &Cluster,
     node: NodeIndex,

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a page of metrics may take. Short, because one is read before every kill.
+/// The timeout for fetching metrics. It is short, because metrics are fetched before every kill.
 const PAGE_WITHIN: Duration = Duration::from_millis(500);
 
 /// The largest page that is read, bytes.
@@ -20,17 +20,16 @@ const NOTES: &str = "hansa_notes_total";
 
 type Counts = BTreeMap<String, u64>;
 
-/// The counts of all nodes. Those of a life that ended between two looks are lost from the last look on.
+/// The counts of all nodes. When a process exits, any counts since its last scrape are lost.
 #[derive(Debug)]
 pub(super) struct Probes {
-    /// Of lives that are over.
+    /// The totals of processes that have exited.
     earlier: Counts,
-    /// Of each node: the process that was looked at last, and what it had counted.
+    /// For each node, the most recently scraped process and its counts.
     newest: Vec<(u32, Counts)>,
 }
 
 impl Probes {
-    /// Nothing counted.
     pub(super) fn new(nodes: usize) -> Probes {
         Probes {
             earlier: Counts::new(),
@@ -38,7 +37,7 @@ impl Probes {
         }
     }
 
-    /// Looks at what a node's process has counted; one that does not answer is left as it was.
+    /// Scrapes a node's counters. Keeps the old values if the node does not respond.
     pub(super) async fn look(&mut self, node: NodeIndex, process: u32, page: SocketAddr) {
         if let Ok(Ok(text)) = timeout(PAGE_WITHIN, read(page)).await {
             self.counted(node, process, notes(&text));
@@ -53,7 +52,7 @@ impl Probes {
         *newest = (process, counts);
     }
 
-    /// The sums over all nodes and lives.
+    /// Returns the sums over all nodes and restarts.
     pub(super) fn totals(&self) -> Counts {
         let mut totals = self.earlier.clone();
         for (_, counts) in &self.newest {
@@ -79,8 +78,8 @@ async fn read(page: SocketAddr) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// The sum of a node's series of this name that carry all these labels, each as `direction="sent"`; `None` when it does not
-/// answer.
+/// Sums a node's series that have this name and all these labels, each written like `direction="sent"`. Returns `None` if
+/// the node does not respond.
 pub(super) async fn sum(page: SocketAddr, name: &str, labels: &[&str]) -> Option<f64> {
     let text = timeout(PAGE_WITHIN, read(page)).await.ok()?.ok()?;
     Some(sum_of(&text, name, labels))
@@ -104,7 +103,7 @@ fn series<'a>(page: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, &'
     })
 }
 
-/// The rare paths of a page, by name.
+/// Extracts the counts of rare code paths from a metrics page.
 fn notes(page: &str) -> Counts {
     let notes = series(page, NOTES).filter_map(|(labels, count)| {
         let note = labels.split(',').find_map(|it| it.strip_prefix("note=\""));
@@ -142,7 +141,7 @@ hansa_groups_total{region=\"us-east\",node=\"us-east-1\"} 9
     }
 
     #[test]
-    fn lives_are_summed_and_looks_at_one_life_are_not() {
+    fn counts_are_summed_across_restarts_but_not_across_scrapes() {
         let mut probes = Probes::new(2);
         let counts = |count| Counts::from([("absorbed".to_owned(), count)]);
         probes.counted(0, 70, counts(3));

@@ -30,8 +30,8 @@ impl RemoteTarget {
     /// Learns the topology from one node.
     ///
     /// # Errors
-    /// When the node does not answer, the regions have different numbers of nodes, or a keyspace is missing; says
-    /// what to add to the topology then.
+    /// Fails if the node does not respond, the regions have different numbers of nodes, or a keyspace is missing. For a
+    /// missing keyspace, the error shows what to add to the topology.
     pub async fn connect(url: &str) -> Result<RemoteTarget> {
         let topology = topology(url).await?;
         check_keyspaces(&topology, &keyspaces::ALL[..keyspaces::FIRST])?;
@@ -74,10 +74,11 @@ async fn topology(url: &str) -> Result<TopologyReply> {
     topology.context("its topology can not be had")
 }
 
-/// Leaves out the workloads for which a cluster lacks keyspaces, and tells of each.
+/// Removes and reports the workloads whose keyspaces the cluster lacks.
 ///
 /// # Errors
-/// When the node does not answer, or none is left; says what to add to the topology then.
+/// Fails if the node does not respond or no workload remains. In the second case, the error shows what to add to the
+/// topology.
 pub async fn leave_out(url: &str, workloads: &mut Vec<Workload>) -> Result<()> {
     let topology = topology(url).await?;
     let mut lacking = Ok(());
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_topology_lacks_is_printed_as_it_has_to_be_added() {
+    fn missing_keyspaces_are_printed_as_topology_text() {
         let keyspace = |name: &str| KeyspaceInfo {
             name: name.to_owned(),
             ..KeyspaceInfo::default()

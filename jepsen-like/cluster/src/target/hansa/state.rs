@@ -11,31 +11,30 @@ use hansa_consistency::quorum::Voters;
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 use hansa_jepsen_check::workload::keyspaces;
 
-/// How long a question to one node may take. A digest reads everything that the node holds.
+/// The timeout of a request to one node. Computing a digest reads all the node's data.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
 
 /// One node's digests: keyspace and hexadecimal digits.
 pub(super) type Digests = Vec<(String, String)>;
 
-/// What a settled cluster looks like.
+/// The expected state of a settled cluster.
 pub(super) struct Expected<'a> {
     /// The names of the nodes, in order.
     pub(super) names: Vec<&'a str>,
-    /// Nodes whose data was changed behind their backs: they may have lost it.
+    /// The nodes whose data was changed by a fault, and which may have lost it.
     pub(super) harmed: BTreeSet<NodeIndex>,
-    /// Where the nodes are.
+    /// The assignment of nodes to regions.
     pub(super) layout: Layout,
 }
 
 /// A connection to the admin service of each node, made when it is needed.
 pub(super) struct Admins {
     nodes: Vec<Option<Admin>>,
-    /// What is shown to nodes that have some themselves.
+    /// The client certificates, if the nodes use TLS.
     certs: Option<Certs>,
 }
 
 impl Admins {
-    /// No connection yet.
     pub(super) fn new(nodes: usize, certs: Option<Certs>) -> Admins {
         Admins {
             nodes: vec![None; nodes],
@@ -52,7 +51,7 @@ impl Admins {
         join_all(asked).await
     }
 
-    /// Whether every node answers, and has heard that the one of this name votes.
+    /// Returns whether every node responds and knows that the named node votes.
     pub(super) async fn all_hear_vote(&mut self, urls: &[Option<String>], name: &str) -> bool {
         let hears = |status: StatusReply| {
             let mut peers = status.peers.iter().filter(|it| it.node == name);
@@ -62,8 +61,8 @@ impl Admins {
         statuses.into_iter().all(|it| it.is_ok_and(hears))
     }
 
-    /// What a node lacks by its own word or another one's; `None` when nothing. `urls` say where each node listens; `None`
-    /// where it does not run.
+    /// Describes a node that is behind, according to its own status or a peer's, or returns `None`. `urls` has each node's
+    /// address, or `None` for a node that is not running.
     pub(super) async fn behind(
         &mut self,
         urls: &[Option<String>],
@@ -83,7 +82,7 @@ impl Admins {
         None
     }
 
-    /// What keeps the cluster from having settled, in words, what all nodes hold included; `None` when nothing does.
+    /// Describes why the cluster has not settled, including differences in the data, or returns `None` if it has.
     pub(super) async fn unsettled(
         &mut self,
         urls: &[Option<String>],
@@ -102,7 +101,7 @@ impl Admins {
         difference(&all)
     }
 
-    /// The digests of every node over the workloads' keyspaces, in order; why there are none.
+    /// Returns each node's digests of the workload keyspaces, or the reason why they are unavailable.
     pub(super) async fn digests(
         &mut self,
         urls: &[Option<String>],
@@ -120,7 +119,7 @@ impl Admins {
     }
 }
 
-/// The connection to a node, a new one if there is none.
+/// Returns the connection to a node, and connects if necessary.
 async fn connect(
     url: Option<&str>,
     certs: Option<&Certs>,
@@ -135,7 +134,7 @@ async fn connect(
     Ok(slot.insert(admin).clone())
 }
 
-/// Forgets a connection on which nothing came.
+/// Drops the connection if the request failed.
 fn answered<T>(slot: &mut Option<Admin>, reply: Result<T, Error>) -> Result<T, String> {
     reply.map_err(|error| {
         *slot = None;
@@ -161,7 +160,8 @@ fn too_many(layout: Layout, lost: &[bool]) -> bool {
 }
 
 impl Expected<'_> {
-    /// What a node lacks to have settled. Whoever lost data has to vote again, unless nobody who lost any may.
+    /// Describes why a node has not settled. A node that lost data must vote again, unless `for_good` says that too many
+    /// nodes lost data for that.
     fn missing(&self, node: NodeIndex, status: &StatusReply, for_good: bool) -> Option<String> {
         let lost = is_lost(status);
         let counts = [
@@ -204,14 +204,14 @@ impl Expected<'_> {
     }
 }
 
-/// What keeps a peer from having settled; one that may stay lost does not.
+/// Describes why a peer has not settled. Data loss is acceptable if `may_be_lost` is set.
 fn peer_fault(peer: &PeerStatus, may_be_lost: bool) -> Option<String> {
     let what = match peer {
         peer if !peer.reachable => "is not reached",
         peer if peer.clock_disputed => "has another clock",
         peer if peer.lost && !may_be_lost => "says that it lost data",
         peer if !peer.votes && !peer.lost => "does not vote",
-        // What it told of before may be nowhere any more.
+        // Writes that a peer reported before it lost its data may not exist anywhere.
         peer if peer.shards_behind > 0 && !peer.lost => {
             return Some(format!("has more in {} shards", peer.shards_behind));
         }
@@ -220,7 +220,7 @@ fn peer_fault(peer: &PeerStatus, may_be_lost: bool) -> Option<String> {
     Some(what.to_owned())
 }
 
-/// The keyspaces in which not all nodes agree, in words.
+/// Describes the keyspaces on which the nodes disagree.
 pub(super) fn difference(all: &[Digests]) -> Option<String> {
     let (first, others) = all.split_first()?;
     let longest = all.iter().map(Vec::len).max().unwrap_or(0);
@@ -258,7 +258,7 @@ mod tests {
         nodes_per_region: 1,
     };
 
-    /// What is missing at the first node where those who lost data vote again, and where they may not.
+    /// Returns the first node's unmet condition in two cases: nodes that lost data can vote again, and they cannot.
     fn missing_each(harmed: &[NodeIndex], change: impl FnOnce(&mut StatusReply)) -> [String; 2] {
         let expected = Expected {
             names: vec!["a", "b", "c"],
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_settled_is_said() {
+    fn each_unsettled_condition_is_described() {
         assert_eq!(missing(&[], |_| {}), "");
         let words = missing(&[], |it| it.standing = Standing::Asking.into());
         assert_eq!(words, "it does not vote yet");
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_lost_their_data_that_they_may_never_vote_again() {
+    fn too_many_data_losses_prevent_voting_again() {
         assert!(!too_many(ALONE, &[true, false, false]));
         assert!(too_many(ALONE, &[true, false, true]));
         let three = Layout {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_harmed_node_may_have_lost_its_data_and_only_for_good() {
+    fn data_loss_is_accepted_only_for_a_damaged_node_that_cannot_recover() {
         let lost = |it: &mut StatusReply| {
             it.standing = Standing::Lost.into();
             it.writable = false;

@@ -5,13 +5,13 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Three hosts, every direction with this state, and the moment at which everything begins.
+/// Three hosts with the same state in every direction, and a start time.
 struct Bench {
     engine: Engine,
     start: Instant,
 }
 
-/// A packet that arrived: when after the start, milliseconds; where; its sequence; whether it is a reset.
+/// A delivered packet: milliseconds since the start, destination, sequence number, and whether it is a reset.
 type Arrival = (f64, usize, u32, bool);
 
 impl Bench {
@@ -23,13 +23,13 @@ impl Bench {
         }
     }
 
-    /// Sends a TCP packet of a thousand bytes in all.
+    /// Sends a TCP packet of 1000 bytes, including headers.
     fn send(&mut self, from: usize, to: usize, sequence: u32, at: Duration) {
         let packet = tcp(flow(from, to), sequence, ACK_FLAG, 960);
         self.engine.admit(from, &packet, self.start + at);
     }
 
-    /// Everything that arrives, driven from event to event.
+    /// Runs all events and returns the delivered packets.
     fn arrivals(&mut self) -> Vec<Arrival> {
         let mut arrivals = Vec::new();
         while let Some(next) = self.engine.next() {
@@ -96,7 +96,7 @@ fn jitter_lets_packets_overtake_each_other_within_its_bounds() {
 }
 
 #[test]
-fn packets_are_lost_and_doubled_as_often_as_told() {
+fn packets_are_lost_and_duplicated_at_the_configured_rates() {
     let sent = |state: WireState| {
         let mut bench = Bench::new(state);
         for sequence in 0..10_000 {
@@ -121,7 +121,7 @@ fn packets_are_lost_and_doubled_as_often_as_told() {
 }
 
 #[test]
-fn a_bandwidth_is_exact_and_what_finds_its_queue_full_is_lost() {
+fn bandwidth_is_exact_and_a_full_queue_drops_packets() {
     let mut bench = Bench::new(WireState {
         bandwidth: NonZeroU64::new(10_000),
         ..WireState::delayed(5 * MS)
@@ -133,7 +133,7 @@ fn a_bandwidth_is_exact_and_what_finds_its_queue_full_is_lost() {
     bench.send(0, 2, 1, Duration::ZERO);
     let arrivals = bench.arrivals();
     assert_eq!(arrivals[1], (105.0, 2, 1, false));
-    // 65 packets of a thousand bytes are in 64 KiB.
+    // 64 KiB holds 65 packets of 1000 bytes.
     assert_eq!(arrivals.len(), 66);
     assert_eq!(arrivals[0], (105.0, 1, 0, false));
     assert_eq!(arrivals[65], (6505.0, 1, 64, false));
@@ -141,7 +141,7 @@ fn a_bandwidth_is_exact_and_what_finds_its_queue_full_is_lost() {
 }
 
 #[test]
-fn what_waits_goes_on_at_the_new_bandwidth() {
+fn queued_packets_use_the_new_bandwidth() {
     let limited = |bytes| WireState {
         bandwidth: NonZeroU64::new(bytes),
         ..WireState::default()
@@ -151,7 +151,7 @@ fn what_waits_goes_on_at_the_new_bandwidth() {
         bench.send(0, 1, sequence, Duration::ZERO);
     }
     bench.set(0, 1, limited(100_000), 500 * MS);
-    // The first is on its way, 10 ms for each.
+    // The first packet is in flight. Each packet takes 10 ms.
     while let Some((_, packet)) = bench.engine.due(bench.start + 510 * MS) {
         assert_eq!(Segment::of(&packet).unwrap().sequence, 0);
     }
@@ -164,7 +164,7 @@ fn what_waits_goes_on_at_the_new_bandwidth() {
 }
 
 #[test]
-fn a_lower_bandwidth_forgets_when_the_higher_one_would_have_been_done() {
+fn lowering_the_bandwidth_reschedules_the_current_packet() {
     let limited = |bytes| WireState {
         bandwidth: NonZeroU64::new(bytes),
         ..WireState::default()
@@ -177,7 +177,7 @@ fn a_lower_bandwidth_forgets_when_the_higher_one_would_have_been_done() {
 }
 
 #[test]
-fn a_black_hole_takes_one_direction_until_it_is_healed() {
+fn black_hole_drops_one_direction_until_healed() {
     let mut bench = Bench::new(WireState::default());
     bench.set(0, 1, cut(Cut::Blackhole), Duration::ZERO);
     bench.send(0, 1, 1, MS);
@@ -190,7 +190,7 @@ fn a_black_hole_takes_one_direction_until_it_is_healed() {
 }
 
 #[test]
-fn a_reset_answers_to_both_ends_and_lets_resets_through() {
+fn reset_cut_resets_both_ends_and_forwards_resets() {
     let mut bench = Bench::new(WireState::delayed(40 * MS));
     bench.set(0, 1, cut(Cut::Reset), Duration::ZERO);
     bench.send(0, 1, 500, MS);
@@ -206,7 +206,7 @@ fn a_reset_answers_to_both_ends_and_lets_resets_through() {
 }
 
 #[test]
-fn a_half_open_direction_breaks_what_it_took_a_packet_of_for_ever() {
+fn half_open_direction_permanently_breaks_affected_connections() {
     let mut bench = Bench::new(WireState::default());
     let other = Flow {
         source: "10.0.0.1:2000".parse().unwrap(),
@@ -219,12 +219,12 @@ fn a_half_open_direction_breaks_what_it_took_a_packet_of_for_ever() {
         .admit(0, &tcp(other, 50, SYN_FLAG, 0), bench.start + MS);
     bench.set(0, 1, WireState::default(), 2 * MS);
     bench.send(0, 1, 2, 3 * MS);
-    // The same opening again is of the connection that is broken.
+    // A retransmitted SYN belongs to the broken connection.
     bench
         .engine
         .admit(0, &tcp(other, 50, SYN_FLAG, 0), bench.start + 3 * MS);
     assert_eq!(bench.arrivals(), []);
-    // The way back, another pair, and a new connection on old ports are not broken.
+    // The reverse direction, another pair of hosts, and a new connection on the old ports are not broken.
     bench.send(1, 0, 3, 4 * MS);
     bench.send(0, 2, 4, 5 * MS);
     bench
@@ -241,7 +241,7 @@ fn a_half_open_direction_breaks_what_it_took_a_packet_of_for_ever() {
 }
 
 #[test]
-fn it_counts_how_late_it_is_asked() {
+fn engine_counts_delivery_lateness() {
     let mut bench = Bench::new(WireState::delayed(5 * MS));
     bench.send(0, 1, 1, Duration::ZERO);
     bench.send(0, 1, 2, 2 * MS);
@@ -254,7 +254,7 @@ fn it_counts_how_late_it_is_asked() {
 }
 
 #[test]
-fn what_is_for_nobody_is_counted_and_dropped() {
+fn foreign_packets_are_counted_and_dropped() {
     let mut bench = Bench::new(WireState::default());
     let start = bench.start;
     bench.engine.admit(0, &[0x60; 48], start);
@@ -275,6 +275,6 @@ fn the_whole_wan_holds_a_bounded_number_of_bytes() {
     }
     assert!(bench.engine.in_flight <= IN_FLIGHT_MAX);
     assert_eq!(bench.engine.counters.overflowed, 10);
-    // Longer delays than the longest count as that.
+    // Longer delays are clamped to the maximum.
     assert_eq!(bench.engine.next(), Some(bench.start + DELAY_MAX));
 }

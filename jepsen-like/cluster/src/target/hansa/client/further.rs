@@ -11,7 +11,7 @@ use super::super::ask::{
 use super::HansaClient;
 
 impl HansaClient {
-    /// What is no operation on a register, a counter or a set.
+    /// Executes an operation that is not a plain register, counter or set operation.
     pub(super) async fn run_further(
         &self,
         intent: &Intent,
@@ -50,7 +50,7 @@ impl HansaClient {
                     .await
             }
             (Op::Bundle, Some(Datum::Rows(asked))) => match asked.first_key_value() {
-                // Several are read at one moment in a page, and pages are not strong.
+                // Only a page reads several registers atomically, and pages do not support strong reads.
                 Some((name, _)) if intent.level == Level::Strong => {
                     let call = call!(self, tie, get(space, (key, name)));
                     how.ask(call, |it| register(name, it)).await
@@ -60,7 +60,7 @@ impl HansaClient {
                     how.ask(call, |it| registers(asked, &it)).await
                 }
             },
-            // What is left is to read all rows of a key.
+            // The remaining operation reads all rows of a key.
             _ => {
                 let call = call!(self, tie, scan_key(space, key));
                 how.ask(call, |it| page(space, &it)).await
