@@ -92,7 +92,7 @@ struct PlannedArgs {
 }
 
 impl PlannedArgs {
-    /// The runs asked for, if any of it was said.
+    /// Returns the requested runs, or `None` if no workload, levels, fault or plan was given.
     fn runs(self, seeds: &Seeds) -> Option<PlannedRuns> {
         let drawn = self.workload.is_some() || self.levels.is_some() || !self.nemesis.is_empty();
         if !drawn && self.plan.is_none() {

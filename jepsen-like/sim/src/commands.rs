@@ -27,18 +27,18 @@ pub mod matrix;
 pub mod mutants;
 pub mod planned;
 
-/// Which runs of the simulator to do.
+/// A range of seeds to simulate, with their options.
 #[derive(Clone, Debug)]
 pub struct Seeds {
     /// The first seed.
     pub first: u64,
-    /// How many from there on.
+    /// The number of consecutive seeds.
     pub count: u64,
-    /// Bends every run, instead of the shape that its seed stands for.
+    /// The shape for every run, instead of the shape that each seed selects.
     pub shape: Option<Shape>,
-    /// Whether readers follow changes.
+    /// Whether to add change stream readers.
     pub readers: bool,
-    /// The broken rule to run with.
+    /// The mutant to enable.
     #[cfg(feature = "mutants")]
     pub mutant: Option<String>,
 }
@@ -62,7 +62,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
 /// Every shape gets at least one run per this number of seeds.
 const EVERY_SHAPE: u64 = 40;
 
-/// One of so many seeds of each shape is run once more with readers of changes.
+/// One in this many seeds of each shape runs again with change stream readers.
 const WITH_READERS: u64 = 6;
 
 /// Consecutive seeds that run with the same options.
@@ -136,14 +136,14 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
     all
 }
 
-/// Runs seeds of the simulator on all cores and reports; `true` when nothing was violated.
+/// Simulates seeds on all cores and prints the results. Returns `true` if no property was violated.
 ///
 /// If no shape is given, some seeds run again with each shape and each focus that the seeds rarely or never select.
 ///
-/// The history written is that of the first run that violated something, else of the last.
+/// Writes the history of the first failing run, or of the last run if none fails.
 ///
 /// # Errors
-/// When the history cannot be written, or the broken rule asked for does not exist.
+/// Fails if the history cannot be written, or the mutant does not exist.
 pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
     sim_focused(seeds, None, history)
 }
@@ -192,14 +192,14 @@ pub fn sim_focused(
     Ok(totals.violated == 0 && idle.is_empty())
 }
 
-/// What runs one seed.
+/// Returns a function that runs one seed of a series.
 #[cfg(not(feature = "mutants"))]
 fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
     Ok(move |seed| run_whole(seed, shape, focus, readers))
 }
 
-/// What runs one seed.
+/// Returns a function that runs one seed of a series.
 #[cfg(feature = "mutants")]
 fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
@@ -213,7 +213,7 @@ fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send 
     })
 }
 
-/// One seed with all rules in force.
+/// Runs one seed without a mutant.
 fn run_whole(seed: u64, shape: Option<Shape>, focus: Option<Focus>, readers: bool) -> Run {
     sim::run_focused(seed, Rules::default(), shape, focus, |profile| {
         if readers {
@@ -239,17 +239,18 @@ fn print_violations(run: &Run, series: &Series) {
     println!("  replay: {replay} --history history.jsonl");
 }
 
-/// Of each kind of operation at least so many must be done, percent. Under the worst shape it is about a third.
+/// The minimum percentage of each kind of operation that must succeed. The worst shape achieves about a third.
 const FLOOR_PERCENT: u64 = 10;
-/// Fewer operations of a kind than this, or fewer runs, tell nothing: one run may be all faults.
+/// The minimum number of operations of a kind for checking the success rate. A minimum number of runs also applies, because faults
+/// may dominate a single run.
 const FLOOR_JUDGED_FROM: u64 = 100;
 /// See [`FLOOR_JUDGED_FROM`].
 const FLOOR_RUNS: u64 = 20;
 
-/// With so many runs a rare path that none of them took deserves a line of its own.
+/// The number of runs from which rare code paths that were never reached are reported separately.
 const PROBES_JUDGED_FROM: u64 = 500;
 
-/// Prints how often each rare path of the core was taken, and which never.
+/// Prints how often each rare code path of the core was reached, and lists the paths that never were.
 fn print_probes(count: impl Fn(&str) -> u64) {
     println!("was this path hit:");
     for note in Note::ALL {
@@ -270,7 +271,7 @@ struct Totals {
     runs: u64,
     violated: u64,
     operations: BTreeMap<&'static str, u64>,
-    /// Operations done and asked for, by level and by whether they write.
+    /// The numbers of successful and attempted operations, by level and by whether they write.
     done: BTreeMap<(Level, bool), (u64, u64)>,
     notes: BTreeMap<Note, u64>,
     virtual_us: u64,
@@ -302,7 +303,7 @@ impl Totals {
         }
     }
 
-    /// Kinds of operations of which nearly none was done: a core that refuses everything is not safe but useless.
+    /// Describes the kinds of operation that almost never succeeded. A core that rejects everything would pass the safety checks.
     fn idle(&self) -> Vec<String> {
         let kinds = self.done.iter().filter(|_| self.runs >= FLOOR_RUNS);
         let idle = kinds.filter(|(_, (done, asked))| {
@@ -343,8 +344,8 @@ impl Totals {
     }
 }
 
-/// Runs the strong register alone, then a region's logs and their seals alone, each under so many random schedules;
-/// `true` when nothing was violated.
+/// Runs the models of the strong register and of log sealing, each with this number of random schedules. Returns `true` if no
+/// invariant was violated.
 #[must_use]
 pub fn model(schedules: u64, seed: u64) -> bool {
     let begun = Instant::now();

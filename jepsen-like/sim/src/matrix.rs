@@ -24,14 +24,14 @@ mod directed;
 #[cfg(test)]
 mod tests;
 
-/// A cell's place.
+/// A cell's coordinates in the matrix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Place {
-    /// What clients do.
+    /// The clients' workload.
     pub workload: Workload,
-    /// At which levels.
+    /// The consistency levels.
     pub levels: Levels,
-    /// Under which fault.
+    /// The fault to inject.
     pub nemesis: Nemesis,
 }
 
@@ -42,7 +42,7 @@ impl Place {
         let mut all = Vec::new();
         for &workload in Workload::value_variants() {
             let levels = Levels::value_variants().iter();
-            // Workloads of one type are there for their type; levels are told apart by the others.
+            // Workloads for a single data type run only with mixed levels. The other workloads cover each level.
             for &levels in
                 levels.filter(|it| !Workload::FURTHER.contains(&workload) || **it == Levels::Mixed)
             {
@@ -65,7 +65,7 @@ impl Place {
         format!("{workload} {levels} {}", self.nemesis.name())
     }
 
-    /// What its run is drawn from.
+    /// Returns the parameters from which the cell's scenario is drawn.
     #[must_use]
     pub fn choice(&self, load_ms: u64) -> Choice {
         Choice {
@@ -77,22 +77,22 @@ impl Place {
     }
 }
 
-/// What is known of a cell.
+/// The result of a cell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum State {
-    /// Everything held, and something was done.
+    /// All properties held, and at least one operation succeeded.
     Green,
-    /// Something was violated, or nothing was done.
+    /// A property was violated, or no operation succeeded.
     Red {
         /// Property and explanation.
         violations: Vec<(String, String)>,
     },
-    /// It was not run: the time was up.
+    /// The time budget ended before the cell was run.
     NotRun,
-    /// It cannot be expressed.
+    /// The combination is not supported.
     NotApplicable {
-        /// What the product or the simulator lacks.
+        /// The feature that the product or the simulator lacks.
         reason: String,
     },
 }
@@ -113,24 +113,24 @@ impl State {
 /// A cell.
 #[derive(Clone, Debug, Serialize)]
 pub struct Cell {
-    /// Where it is.
+    /// The cell's coordinates.
     #[serde(flatten)]
     pub place: Place,
-    /// What is known of it.
+    /// The cell's result.
     #[serde(flatten)]
     pub state: State,
-    /// Operations of clients that were done, failed, or ended without anybody knowing.
+    /// The numbers of successful, failed and unknown client operations.
     pub operations: [u64; 3],
-    /// Faults that struck.
+    /// The number of faults in the plan.
     pub faults: usize,
 }
 
-/// A run beside the cells.
+/// An extra run that does not belong to a cell.
 #[derive(Debug, Serialize)]
 pub struct Directed {
-    /// What it is.
+    /// The name of the run.
     pub name: String,
-    /// What it violated: property and explanation.
+    /// The violated properties, each with an explanation.
     pub violations: Vec<(String, String)>,
 }
 
@@ -139,34 +139,34 @@ pub struct Directed {
 pub struct Matrix {
     /// The seed of all cells.
     pub seed: u64,
-    /// How long clients acted in each, virtual milliseconds.
+    /// The duration of each cell's load, in virtual milliseconds.
     pub load_ms: u64,
     /// The cells, row by row.
     pub cells: Vec<Cell>,
-    /// Runs beside the cells, for paths that no cell can lead to.
+    /// The extra runs, for code paths that no cell reaches.
     pub directed: Vec<Directed>,
     /// How often each rare path of the core was taken, by name.
     pub probes: BTreeMap<&'static str, u64>,
     /// Virtual time that passed in all runs, seconds.
     pub virtual_seconds: f64,
-    /// Time that it took, seconds.
+    /// The elapsed real time, in seconds.
     pub seconds: f64,
 }
 
-/// What to run.
+/// The options of a matrix run.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The seed of all cells.
     pub seed: u64,
-    /// How long clients act in each, virtual milliseconds.
+    /// The duration of each cell's load, in virtual milliseconds.
     pub load_ms: u64,
-    /// No further cell is begun after this.
+    /// The time after which no further cell is started.
     pub budget: Option<Duration>,
     /// Only cells whose name contains this.
     pub only: Option<String>,
 }
 
-/// Runs the matrix by `run_one`, on all cores; `red` sees every red cell as it is found.
+/// Runs each cell with `run_one`, on all cores. Calls `red` for every failing cell as it is found.
 ///
 /// Cells are run in an order that the seed shuffles, so that a matrix cut short is a sample of the whole.
 pub fn run(
@@ -270,11 +270,11 @@ impl Cell {
     }
 }
 
-/// Rare paths that drawn runs do not lead to: only the shape `evicting` evicts a region, and only that and `absent` leave one out of
-/// a move. The tests of these shapes take them, and the core's own (`consistency/tests/scripts`).
+/// Rare code paths that random runs do not reach. Only the shape `evicting` evicts a region, and only `evicting` and `absent`
+/// rebalance without a region. The tests of these shapes and the core's scripts (`consistency/tests/scripts`) cover them.
 const ELSEWHERE: [Note; 2] = [Note::RegionEvicted, Note::CaughtUp];
 
-/// Whether some of many simulated runs have to take the rare path of this name.
+/// Returns whether a large set of simulated runs is expected to reach the named code path.
 #[must_use]
 pub fn is_led_to(name: &str) -> bool {
     ELSEWHERE.iter().all(|note| note.name() != name)
@@ -299,7 +299,7 @@ impl Matrix {
         }
     }
 
-    /// Whether nothing was violated, in a cell or beside them.
+    /// Returns whether all cells and extra runs are free of violations.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.count('R') == 0 && self.directed.iter().all(|it| it.violations.is_empty())
@@ -317,12 +317,12 @@ impl Matrix {
     pub fn never_hit(&self) -> Vec<&'static str> {
         let probes = self.probes.iter().filter(|(_, count)| **count == 0);
         let names = probes.map(|(name, _)| *name);
-        // No cell changes the topology: `sim` does, and has to hit that path.
+        // No cell changes the topology. The `sim` command must reach that path instead.
         let is_due = |name: &&str| is_led_to(name) && *name != Note::Configured.name();
         names.filter(is_due).collect()
     }
 
-    /// The table: a row per workload and level, a column per fault, and what the columns are.
+    /// Formats the table, with a row per workload and level, a column per fault, and a legend.
     #[must_use]
     pub fn table(&self) -> String {
         let mut nemeses: Vec<Nemesis> = self.cells.iter().map(|cell| cell.place.nemesis).collect();
@@ -354,7 +354,7 @@ impl Matrix {
         text
     }
 
-    /// What is to be said of a column.
+    /// Summarizes one column for the legend.
     fn column(&self, nemesis: Nemesis) -> String {
         let cells = || {
             self.cells

@@ -79,16 +79,16 @@ pub use mutants::mutants;
 #[cfg(feature = "mutants")]
 pub use mutants::{Caught, catch};
 
-/// What to run.
+/// The options of a model run.
 #[derive(Clone, Copy, Debug)]
 pub struct ModelOptions {
     /// How many schedules.
     pub schedules: u64,
-    /// The seed of the first one; the others follow it, so schedule `k` alone is `schedules: 1, seed: seed + k`.
+    /// The seed of the first schedule. Later schedules use consecutive seeds, so `schedules: 1, seed: seed + k` replays schedule `k`.
     pub seed: u64,
     /// The rules in force: [`Rules::default`] for all of them.
     pub rules: Rules,
-    /// Schedules with a violation after which to stop.
+    /// The number of failing schedules after which to stop.
     pub violations_max: usize,
 }
 
@@ -108,9 +108,9 @@ impl Default for ModelOptions {
 pub struct ModelViolation {
     /// The schedule's seed.
     pub seed: u64,
-    /// The invariant and what was seen.
+    /// The violated invariant and the observed behavior.
     pub what: String,
-    /// Every event of the schedule, one a line, then what clients saw.
+    /// One line for each event of the schedule, followed by the clients' history.
     pub trace: Vec<String>,
 }
 
@@ -128,7 +128,7 @@ impl fmt::Display for ModelViolation {
     }
 }
 
-/// What a run added up to.
+/// The totals of a model run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ModelReport {
     /// Schedules run.
@@ -145,7 +145,7 @@ pub struct ModelReport {
     pub delegated: u64,
     /// Groups that another proposer combined with its own.
     pub combined: u64,
-    /// Groups proposed under a ballot that was promised along with the one before.
+    /// Groups proposed under a reserved ballot, which was promised together with the previous accept.
     pub kept: u64,
     /// Strong reads that took one round trip.
     pub reads_one_round_trip: u64,
@@ -186,7 +186,7 @@ impl fmt::Display for ModelReport {
     }
 }
 
-/// Runs schedules until all are done or enough are violated. Pure: equal options, equal report.
+/// Runs all schedules, or until `violations_max` have failed. The same options always give the same report.
 ///
 /// A panic in the product's code (a failed assertion) is a violation too.
 #[must_use]
@@ -213,7 +213,7 @@ pub fn run(options: ModelOptions) -> ModelReport {
     report
 }
 
-/// The readable trace of one schedule, then what clients saw; nothing if the schedule panics.
+/// Returns the readable trace of one schedule, followed by the clients' history. Returns nothing if the schedule panics.
 #[must_use]
 pub fn trace(seed: u64, rules: Rules) -> Vec<String> {
     guarded(seed, rules, true).lines

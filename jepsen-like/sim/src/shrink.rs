@@ -9,27 +9,27 @@ use hansa_jepsen_check::nemesis::Planned;
 use crate::sim::Run;
 use crate::sim::scenario::Scenario;
 
-/// Runs that one shrinking may take.
+/// The maximum number of runs for shrinking one failure.
 pub const RUNS_MAX: u64 = 200;
-/// Shorter loads than this are not tried, milliseconds: nothing is done in them.
+/// The shortest load to try, in milliseconds. Shorter loads complete no operations.
 const LOAD_MS_MIN: u64 = 250;
 
-/// What is left of a failing run.
+/// The result of shrinking a failing run.
 #[derive(Debug)]
 pub struct Shrunk {
     /// The smallest scenario found that fails.
     pub scenario: Scenario,
     /// Its run.
     pub run: Run,
-    /// Runs it took.
+    /// The number of runs that the search used.
     pub runs: u64,
-    /// Whether the runs were used up before nothing helped any more.
+    /// Whether the search stopped because it exhausted its budget.
     pub gave_up: bool,
 }
 
-/// Shrinks a run of this scenario that violated a property, with at most `budget` runs by `run`.
+/// Shrinks a scenario that violates a property, with at most `budget` calls to `run`.
 ///
-/// What is left violates the same property. `None` when the scenario itself does not.
+/// The result violates the same property. Returns `None` if the original scenario does not violate it.
 pub fn shrink(
     scenario: &Scenario,
     property: &str,
@@ -64,7 +64,7 @@ pub fn shrink(
     })
 }
 
-/// A search for something smaller.
+/// The search for a smaller failing scenario.
 struct Search<'a, F> {
     property: &'a str,
     budget: u64,
@@ -82,7 +82,7 @@ impl<F: Fn(&Scenario) -> Run> Search<'_, F> {
         self.runs >= self.budget
     }
 
-    /// Whether this one fails too: then it is the best so far.
+    /// Runs a scenario and returns whether it fails. A failing scenario becomes the best so far.
     fn try_one(&mut self, scenario: Scenario) -> bool {
         if self.is_over() {
             return false;
@@ -117,7 +117,7 @@ impl<F: Fn(&Scenario) -> Run> Search<'_, F> {
         }
     }
 
-    /// Shortens the load; faults that would begin after it go with it.
+    /// Shortens the load, and drops the faults that would begin after its end.
     fn shorten_load(&mut self) {
         for (parts, of) in [(1, 4), (1, 2), (3, 4), (9, 10)] {
             loop {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_that_is_not_needed() {
+    fn shrinking_removes_everything_unnecessary() {
         let scenario = scenario();
         let shrunk = shrink(&scenario, "wanted", RUNS_MAX, fake).unwrap();
         assert!(!shrunk.gave_up, "{} runs", shrunk.runs);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_when_the_runs_are_used_up_and_refuses_what_does_not_fail() {
+    fn shrinking_respects_its_budget_and_rejects_a_passing_scenario() {
         let scenario = scenario();
         let shrunk = shrink(&scenario, "wanted", 3, fake).unwrap();
         assert_eq!((shrunk.runs, shrunk.gave_up), (3, true));

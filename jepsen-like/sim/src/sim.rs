@@ -1,8 +1,8 @@
 //! The deterministic simulator: runs the real core in virtual time, with simulated disks, clocks and network.
 //!
-//! The [`World`] holds the nodes, the clients and a queue of future events. It repeatedly advances time to the next
-//! event and executes it. A *profile* sets the cluster size, the load and the fault rates. It is drawn from the seed,
-//! and a *shape* can steer it toward a rare situation. A *focus* adapts it further, for example to many shards. Faults are either drawn during the run, or follow the plan of a
+//! The [`World`] holds the nodes, the clients and a queue of future events. It repeatedly advances time to the next event and executes it.
+//! A *profile* sets the cluster size, the load and the fault rates. It is drawn from the seed, and a *shape* can steer it toward a rare
+//! situation. A *focus* adapts it further, for example to many shards. Faults are either drawn during the run, or follow the plan of a
 //! *scenario*.
 //!
 //! # Phases of a run
@@ -104,7 +104,7 @@ const RECONNECTED_WITHIN_US: u64 = 3_000_000;
 pub struct Run {
     /// The seed.
     pub seed: u64,
-    /// What was recorded.
+    /// The recorded operations and faults.
     pub history: History,
     /// A fingerprint of the whole run: equal for equal seeds and code.
     pub trace: u64,
@@ -116,7 +116,7 @@ pub struct Run {
     pub notes: BTreeMap<Note, u64>,
     /// Kinds of planned faults that could not be carried out, and why.
     pub refused: BTreeMap<Nemesis, String>,
-    /// What was violated: property and explanation.
+    /// The violated properties, each with an explanation.
     pub violations: Vec<(String, String)>,
 }
 
@@ -125,20 +125,20 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Keeps panics off the screen: one in a run is reported as a violation of its seed, with its place.
+/// Suppresses panic output. A panic in a run is instead reported as a violation of its seed, with its location.
 pub fn quiet_panics() {
     std::panic::set_hook(Box::new(|panic| {
         PANIC.set(Some(panic.to_string()));
     }));
 }
 
-/// Runs one seed under the given rules, with the shape the seed stands for.
+/// Runs one seed under the given rules, with the shape that the seed selects.
 #[must_use]
 pub fn run(seed: u64, rules: Rules) -> Run {
     run_shaped(seed, rules, None, |_| {})
 }
 
-/// Runs one seed, bent by `shape` instead of the one it stands for, and then by `disk`.
+/// Runs one seed. `shape` overrides the shape that the seed selects, and `disk` then adjusts the profile.
 #[must_use]
 pub fn run_shaped(
     seed: u64,
@@ -169,7 +169,7 @@ pub fn run_focused(
     guarded(seed, || simulate(seed, setup, rules, &[]))
 }
 
-/// Runs a scenario, bent by `disk`.
+/// Runs a scenario, after `disk` has adjusted its profile.
 #[must_use]
 pub fn run_scenario(scenario: &Scenario, rules: Rules, disk: impl Fn(&mut Profile)) -> Run {
     let mut profile = scenario.profile();
@@ -180,7 +180,7 @@ pub fn run_scenario(scenario: &Scenario, rules: Rules, disk: impl Fn(&mut Profil
     })
 }
 
-/// A panic in a run is a violation.
+/// Executes a run, and turns a panic into a violation.
 fn guarded(seed: u64, run: impl FnOnce() -> Run) -> Run {
     let outcome = catch_unwind(AssertUnwindSafe(run));
     outcome.unwrap_or_else(|panic| {
@@ -236,7 +236,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         let deadline = world.now_us + limit_us;
         converge(&mut world, deadline);
     }
-    // It damages rows at any node, and where shards move not all hold them.
+    // The repair test damages rows at any node, but after rebalancing not every node holds them.
     let unrepaired = match converged && world.profile.move_us == 0 {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),
@@ -280,7 +280,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     violations.extend(untold.iter().take(3).map(|u| named("changes", u)));
     violations.extend(unrepaired.iter().map(|u| named("repair", u)));
     violations.extend(unanswered.iter().take(3).map(|u| named("liveness", u)));
-    // That checker takes all regions of a history for the voters of every key. Where shards move, Q1 is watched instead.
+    // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing check invariant Q1 instead.
     let fits = |(name, _): &(String, String)| world.profile.move_us == 0 || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
     violations.extend(unreported.iter().take(3).map(|u| named("losses", u)));
@@ -322,9 +322,9 @@ fn converge(world: &mut World, deadline_us: u64) {
     }
 }
 
-/// Makes the history of a run ready for the checkers: what was lost with a right to be is taken out.
+/// Prepares a run's history for the checkers, by excusing the losses that the guarantees allow.
 fn finish_history(world: &mut World, seed: u64) {
-    // With more replicas nothing is acknowledged that one disk alone holds.
+    // With more replicas, an acknowledged write is never stored on only one disk.
     if world.profile.replicas == 1 {
         world.losses.forgive(&world.nodes, &mut world.history);
     }
@@ -338,7 +338,7 @@ fn finish_history(world: &mut World, seed: u64) {
     }
 }
 
-/// What every checker has to say against a history; an undecided one counts.
+/// Runs all checkers on a history and returns their violations. An undecided check counts as a violation.
 #[must_use]
 pub fn judge(history: &History) -> Vec<(String, String)> {
     checker::check_all(history)

@@ -10,26 +10,26 @@ use super::planned;
 use crate::matrix::{self, Options};
 use crate::sim;
 
-/// Which part of the matrix to run, and what to leave behind.
+/// The options of the `matrix` command.
 #[derive(Clone, Debug)]
 pub struct MatrixOptions {
-    /// No further cell is begun after this.
+    /// The time after which no further cell is started.
     pub budget: Option<Duration>,
     /// The seed of all cells.
     pub seed: u64,
-    /// How long clients act in a cell, virtual milliseconds.
+    /// The duration of each cell's load, in virtual milliseconds.
     pub load_ms: u64,
     /// Only cells whose name contains this.
     pub only: Option<String>,
-    /// Where every cell is written.
+    /// The file to which the results are written as JSON.
     pub json: Option<PathBuf>,
 }
 
-/// Runs the matrix and prints it; the first red cell is shrunk. `true` when no cell is red and, if all cells were
-/// asked for and run, every rare path of the core was taken.
+/// Runs and prints the matrix, and shrinks the first failing cell. Returns `true` if no cell failed. A complete run
+/// must also reach the core's rare code paths.
 ///
 /// # Errors
-/// When no cell has the name asked for, or a file cannot be written.
+/// Fails if no cell matches `only`, or a file cannot be written.
 pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
     sim::quiet_panics();
     let run_one = planned::runner(None)?;

@@ -12,13 +12,13 @@ use crate::model;
 use crate::sim::mutants::Candidate;
 use crate::sim::quiet_panics;
 
-/// Schedules of a model that one run of the simulator is worth.
+/// The number of model schedules that count as one simulator run in the budget.
 const SCHEDULES_PER_RUN: u64 = 20;
 
-/// The broken rule of this name.
+/// Returns the mutant with this name.
 ///
 /// # Errors
-/// When there is none: names them all.
+/// Fails if the name is unknown. The error lists all mutants.
 pub fn named(name: &str) -> anyhow::Result<Candidate> {
     let mut all = Candidate::all();
     let Some(at) = all.iter().position(|candidate| candidate.name == name) else {
@@ -32,11 +32,11 @@ fn names(candidates: &[Candidate]) -> String {
     names.join(", ")
 }
 
-/// Breaks one rule after the other and asks the model that knows the rule, if one does, and the simulator;
-/// `true` when each was noticed by at least one of them. The table is printed, and written to `json`.
+/// Tests each mutant with the simulator and with the model that covers it, if any. Prints the table of results and
+/// writes it to `json`. Returns `true` if every mutant was detected at least once.
 ///
 /// # Errors
-/// When no rule's name contains `only`, or the table cannot be written.
+/// Fails if no mutant's name contains `only`, or the table cannot be written.
 pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::Result<bool> {
     quiet_panics();
     let mut candidates = Candidate::all();
@@ -120,7 +120,7 @@ fn ask_model(mutant: Mutant, budget: u64) -> MutantVerdict {
     )
 }
 
-/// Asks the model of a region's logs.
+/// Searches for a mutant with the model of log sealing.
 fn ask_seal_model(mutant: Mutant, budget: u64) -> MutantVerdict {
     let begun = Instant::now();
     let report = model::seal::run(budget * SCHEDULES_PER_RUN, 1, Some(mutant));
@@ -128,7 +128,7 @@ fn ask_seal_model(mutant: Mutant, budget: u64) -> MutantVerdict {
     of_model(begun, budget, found)
 }
 
-/// What a model found, after how many schedules.
+/// Builds the verdict from a model's number of schedules and violation.
 fn of_model(begun: Instant, budget: u64, found: Option<(u64, String)>) -> MutantVerdict {
     let what = |what: &str| what.lines().next().unwrap_or_default().to_owned();
     let schedules = found.as_ref().map(|(schedules, _)| *schedules);

@@ -17,30 +17,30 @@ use crate::shrink::{self, Shrunk};
 use crate::sim::scenario::{Choice, Scenario};
 use crate::sim::{self, Run};
 
-/// Which planned runs of the simulator to do.
+/// The options of simulations with a fault plan.
 #[derive(Clone, Debug)]
 pub struct PlannedRuns {
-    /// What the scenarios are drawn from; not asked when there is a plan.
+    /// The parameters of the random scenarios. Ignored if `plan` is set.
     pub choice: Choice,
-    /// A scenario to run instead of drawn ones.
+    /// A file with a scenario to run instead of random scenarios.
     pub plan: Option<PathBuf>,
     /// The first seed.
     pub first: u64,
-    /// How many from there on.
+    /// The number of consecutive seeds.
     pub count: u64,
-    /// Where the smallest plan that still fails is written; `None`: into the folder for temporary files.
+    /// The file for the smallest plan that still fails, or `None` for a file in the temporary directory.
     pub shrunk: Option<PathBuf>,
-    /// The broken rule to run with.
+    /// The mutant to enable.
     pub mutant: Option<String>,
 }
 
-/// Runs the scenarios on all cores and reports; `true` when nothing was violated. The first that violates
-/// something is shrunk.
+/// Runs the scenarios on all cores, prints the results, and shrinks the first failing scenario. Returns `true` if no
+/// property was violated.
 ///
-/// The history written is that of the shrunk run, or of the last one when none violates anything.
+/// Writes the history of the shrunk run, or of the last run if none fails.
 ///
 /// # Errors
-/// When the plan cannot be read, a file cannot be written, or the broken rule asked for does not exist.
+/// Fails if the plan cannot be read, a file cannot be written, or the mutant does not exist.
 pub fn planned(runs: &PlannedRuns, history: Option<File>) -> anyhow::Result<bool> {
     let begun = Instant::now();
     sim::quiet_panics();
@@ -101,14 +101,14 @@ fn mutant_option(runs: &PlannedRuns) -> String {
     name.map_or_else(String::new, |name| format!(" --mutant {name}"))
 }
 
-/// Reads a scenario, as the shrinking wrote it.
+/// Reads a scenario that the shrinker wrote.
 fn read(path: &Path) -> anyhow::Result<Scenario> {
     let text = fs::read_to_string(path);
     let text = text.with_context(|| format!("cannot read {}", path.display()))?;
     serde_json::from_str(&text).with_context(|| format!("{} is no plan", path.display()))
 }
 
-/// What runs one scenario.
+/// Returns a function that runs one scenario.
 #[cfg(not(feature = "mutants"))]
 pub(super) fn runner(
     mutant: Option<&str>,
@@ -120,7 +120,7 @@ pub(super) fn runner(
     Ok(move |scenario: &Scenario| sim::run_scenario(scenario, Rules::default(), |_| {}))
 }
 
-/// What runs one scenario.
+/// Returns a function that runs one scenario.
 #[cfg(feature = "mutants")]
 pub(super) fn runner(
     mutant: Option<&str>,
@@ -139,7 +139,7 @@ pub(super) fn runner(
     })
 }
 
-/// The command that runs a drawn scenario again.
+/// Returns the command that replays a random scenario.
 pub(super) fn replay(choice: &Choice, seed: u64) -> String {
     let nemeses: Vec<String> = choice.nemeses.iter().map(|it| Nemesis::name(*it)).collect();
     format!(
@@ -173,16 +173,16 @@ fn print_violations(run: &Run) {
     }
 }
 
-/// What a shrinking leaves behind.
+/// The output options for a shrunk run.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ShrinkOutput<'a> {
-    /// Where the plan is written; `None`: into the folder for temporary files.
+    /// The file for the plan, or `None` for a file in the temporary directory.
     pub(super) plan: Option<&'a Path>,
-    /// What the replay needs beside the plan.
+    /// Further command-line options that the replay needs.
     pub(super) options: &'a str,
 }
 
-/// Shrinks a failing run, prints what is left of it and writes its plan. Returns its run.
+/// Shrinks a failing run, prints the result and writes its plan. Returns the shrunk run.
 ///
 /// # Errors
 /// When the plan cannot be written.

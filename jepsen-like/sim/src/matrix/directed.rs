@@ -6,16 +6,16 @@ use hansa_consistency::mutants::Rules;
 use crate::sim::scenario::Scenario;
 use crate::sim::{self, Run};
 
-/// Runs of the drawn chaos, in which epochs rise.
+/// The number of runs with random faults, which advance shard epochs.
 const CHAOS: u64 = 40;
-/// Runs in which one clock is beyond the bound, in both directions in turn.
+/// The number of runs in which one clock exceeds the skew bound, alternately ahead and behind.
 const CLOCKS: u64 = 4;
-/// All of them.
+/// The total number of runs.
 pub(super) const COUNT: u64 = CHAOS + CLOCKS;
-/// How far that clock is off, milliseconds.
+/// The offset of the faulty clock, in milliseconds.
 const OFF_MS: i64 = 3_000;
 
-/// The run at a place, and its name.
+/// Executes the run with this index, and returns its name and result.
 pub(super) fn run(place: u64) -> (String, Run) {
     match place.checked_sub(CHAOS) {
         None => {

@@ -15,7 +15,7 @@ fn small(part: &str, seed: u64) -> Matrix {
 }
 
 #[test]
-fn it_has_every_workload_at_every_level_under_every_fault() {
+fn matrix_has_every_workload_level_and_fault() {
     let places = Place::all();
     let rows = 10 * 4 + 6;
     assert_eq!(places.len(), rows * Nemesis::value_variants().len());
@@ -26,7 +26,7 @@ fn it_has_every_workload_at_every_level_under_every_fault() {
 }
 
 #[test]
-fn a_cell_is_green_when_everything_held_and_not_applicable_with_a_reason() {
+fn passing_cell_is_green_and_unsupported_cell_has_a_reason() {
     let matrix = small("register strong calm", 1);
     assert_eq!(matrix.cells.len(), 1);
     assert_eq!(matrix.cells[0].state, State::Green);
@@ -41,7 +41,7 @@ fn a_cell_is_green_when_everything_held_and_not_applicable_with_a_reason() {
 }
 
 #[test]
-fn a_violation_and_a_run_in_which_nothing_was_done_are_red() {
+fn run_without_a_successful_operation_is_red() {
     let options = Options {
         seed: 1,
         load_ms: 3_000,
@@ -59,7 +59,7 @@ fn a_violation_and_a_run_in_which_nothing_was_done_are_red() {
 }
 
 #[test]
-fn what_the_time_did_not_suffice_for_is_not_run() {
+fn cells_beyond_the_time_budget_are_not_run() {
     let options = Options {
         seed: 1,
         load_ms: 1_000,

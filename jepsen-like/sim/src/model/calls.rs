@@ -6,8 +6,8 @@ use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::version::Dot;
 
-/// Names what wrote a register row: call `i` makes version `i + 1`, eventual write `k` makes
-/// [`EVENTUAL`]` + k`.
+/// Identifies the write that produced a register's value. Call `i` writes version `i + 1`, and eventual write `k`
+/// writes [`EVENTUAL`]` + k`.
 pub(super) type Version = u32;
 
 /// The version of a row that was never written.
@@ -16,10 +16,11 @@ pub(super) const NEVER: Version = 0;
 /// The version of the first eventual write.
 pub(super) const EVENTUAL: Version = 100;
 
-/// Eventual writes of a schedule, at most. On a counter the k-th adds 2^k, so that a total tells which it holds.
+/// The maximum number of eventual writes per schedule. On a counter, write k adds 2^k, so a total shows which writes it
+/// includes.
 pub(super) const EVENTUAL_MAX: usize = 5;
 
-/// A condition, in versions.
+/// The condition of a compare-and-set, in terms of versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Condition {
     /// No value.
@@ -30,14 +31,13 @@ pub(super) enum Condition {
     IsValue(Version),
 }
 
-/// What a call does.
+/// The operation of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Action {
-    /// Reads.
     Read,
-    /// Writes bytes of its own.
+    /// Writes a value that is unique to the call.
     Put,
-    /// Deletes a register, or takes a counter's total off.
+    /// Deletes a register, or resets a counter to zero.
     Delete,
     /// Writes or deletes if the condition holds.
     CompareAndSet {
@@ -46,70 +46,63 @@ pub(super) enum Action {
         /// Whether it deletes.
         deletes: bool,
     },
-    /// Adds to a counter: a multiple of 2^[`EVENTUAL_MAX`], a power of two of its own.
+    /// Adds to a counter. The amount is a power of two that is unique to the call, and at least 2^[`EVENTUAL_MAX`].
     Add(i64),
 }
 
-/// What a reply says about the row.
+/// The row's state according to a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ObservedRow {
     /// A counter's total at that moment.
     Total(i64),
     /// A register's version: the one read, or the one written.
     Version(Version),
-    /// The condition did not hold; the version found.
+    /// The condition failed on this version.
     Refused(Version),
 }
 
 /// A reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reply {
-    /// When.
+    /// The time of the reply.
     pub(super) at: u64,
-    /// What it says.
     pub(super) seen: ObservedRow,
-    /// The etag it carries.
     pub(super) etag: Bytes,
-    /// The context it gives the session.
+    /// The causal context that the reply adds to the session.
     pub(super) context: Context,
 }
 
 /// One strong call, with all its attempts.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    /// Who called.
     pub(super) client: usize,
-    /// What.
     pub(super) action: Action,
-    /// The same in the product's words.
+    /// The same action as the product's type.
     pub(super) operation: Operation,
     /// When the first attempt began.
     pub(super) invoked: u64,
-    /// The first reply; without one it may take effect at any time or never.
+    /// The first reply. A call without a reply may take effect at any time, or never.
     pub(super) reply: Option<Reply>,
-    /// The client's own eventual writes, as bits, that every node had applied when it was asked.
+    /// A bit set of the client's own eventual writes that every contacted node had applied when it received the call.
     pub(super) covered: u32,
 }
 
 /// One eventual write.
 #[derive(Clone, Debug)]
 pub(super) struct EventualWrite {
-    /// Who wrote.
     pub(super) client: usize,
     /// Its log entry.
     pub(super) dot: Dot,
-    /// When.
     pub(super) invoked: u64,
-    /// What its session has seen afterwards: its causes and itself.
+    /// The session's context after the write, which covers the write and its causes.
     pub(super) context: Context,
-    /// The version it made, on a register.
+    /// The resulting version, for a register.
     pub(super) etag: Bytes,
 }
 
 /// Everything clients did in a schedule.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// What the row holds.
     pub(super) value_type: ValueType,
     /// Strong calls in order of invocation.
     pub(super) calls: Vec<Call>,
@@ -152,7 +145,7 @@ impl History {
         writes.filter(move |(k, _)| shows(*k)).map(|(_, w)| w)
     }
 
-    /// The calls, one a line.
+    /// Returns one line for each call and eventual write.
     pub(super) fn describe(&self) -> Vec<String> {
         let calls = self.calls.iter().enumerate().map(|(i, call)| {
             let reply = call.reply.as_ref().map_or_else(

@@ -7,11 +7,12 @@ use hansa_consistency::topology::ValueType;
 
 use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};
 
-/// The first broken promise, in words.
+/// Describes the first violation of these rules:
 ///
-/// * A strong reply's context covers the causes of every strong write answered before the call began, and of every
-///   eventual write that it shows: else its session could be shown an effect without its cause.
-/// * A register's etag is never below one that a strong reply had carried before the call began; a write's is above.
+/// * A strong reply's context covers the causes of every strong write that was answered before the call began, and of
+///   every eventual write that the reply shows. Otherwise the session could see an effect without its cause.
+/// * A register's etag is at least that of every strong reply that preceded the call. A write's etag is strictly
+///   higher.
 pub(super) fn broken(history: &History) -> Option<String> {
     let replies = || history.calls.iter().enumerate().filter_map(with_reply);
     for (i, call, reply) in replies() {
@@ -40,12 +41,12 @@ pub(super) fn broken(history: &History) -> Option<String> {
     None
 }
 
-/// An eventual write that a reply lacks though it must not.
+/// Describes an eventual write that is wrongly missing from a reply.
 ///
-/// A strong operation absorbs what its coordinator has applied of its own session's writes, or the session would read
-/// less than it wrote; and the last call, a read after everything was shipped, lacks nothing. On a register a write may
-/// have been overwritten, but the version shown is not below it. On a counter each write has its own bit of the total;
-/// where a delete may have taken it off, this proves nothing.
+/// A strong operation must absorb its session's writes that its coordinator has applied, or read-your-writes would
+/// fail. The last call is a read after full replication, so it must include every write. On a register, a write may be
+/// overwritten, but the returned version must not be older. On a counter, each write has its own bit of the total, and
+/// the check is skipped if any call is a delete.
 pub(super) fn lacks_eventual(history: &History) -> Option<String> {
     let deleted = history.calls.iter().any(|c| c.action == Action::Delete);
     let lacks = |reply: &Reply, k: usize, write: &EventualWrite| match reply.seen {

@@ -11,21 +11,21 @@ use super::calls::{Action, Call, Condition, EVENTUAL_MAX, NEVER, ObservedRow, Re
 use super::logs::bytes_of;
 use super::world::{PROPOSERS, World};
 
-/// Clients of a schedule.
+/// The number of clients per schedule.
 pub(super) const CLIENTS: usize = 4;
 
-/// Strong calls that clients make; one more looks at the end.
+/// The maximum number of strong calls, excluding the final read.
 pub(super) const CALLS_MAX: usize = 11;
 
 /// One client session.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
-    /// What the session has seen.
+    /// The session's causal context.
     pub(super) context: Context,
     seq: u32,
-    /// The call it waits for.
+    /// The call in flight.
     pub(super) call: Option<usize>,
-    /// When it last asked.
+    /// The time of the latest attempt.
     asked: u64,
     attempts: u32,
     /// The newest version that a reply named, with its etag.
@@ -33,7 +33,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// All clients of a schedule, and one that looks at the end.
+    /// Returns all clients of a schedule, plus one for the final read.
     pub(super) fn all() -> Vec<Client> {
         let client = Client {
             context: Context::new(),
@@ -48,7 +48,7 @@ impl Client {
 }
 
 impl World {
-    /// A client does what it would do now.
+    /// Lets a random client start, retry or abandon a call.
     pub(super) fn client_step(&mut self) {
         let client = self.random.below(CLIENTS as u64) as usize;
         let Some(call) = self.clients[client].call else {
@@ -62,7 +62,7 @@ impl World {
             return;
         }
         if self.random.chance(250) || self.clients[client].attempts > 3 {
-            // The client gives up: the call may take effect at any time, or never.
+            // The client abandons the call, which may still take effect at any time.
             self.clients[client].call = None;
             return;
         }
@@ -75,7 +75,7 @@ impl World {
         self.submit(client, call, at);
     }
 
-    /// A proposer by chance.
+    /// Picks a random proposer.
     pub(super) fn any_proposer(&mut self) -> usize {
         let number = self.random.below(PROPOSERS as u64) as usize;
         self.proposer(number)
@@ -117,14 +117,14 @@ impl World {
         }
     }
 
-    /// A client calls: the first attempt goes to a node.
+    /// Starts a call and sends its first attempt to a node.
     pub(super) fn call(&mut self, client: usize, action: Action, at: usize) -> usize {
         let index = self.history.calls.len();
         let session = &mut self.clients[client];
         session.seq += 1;
         session.attempts = 0;
         session.call = Some(index);
-        // The session has just had a reply of this node, which told it the time.
+        // Assume that the session has just learned the time from a reply of this node.
         let issued = Hlc(self.nodes[at].clock);
         let request = RequestId {
             session: client as u64 + 1,
@@ -149,7 +149,7 @@ impl World {
         index
     }
 
-    /// An attempt at a call arrives at a node.
+    /// Delivers an attempt of a call to a node.
     fn submit(&mut self, client: usize, call: usize, at: usize) {
         self.clients[client].asked = self.now;
         self.clients[client].attempts += 1;
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// A reply to a call; the first one counts, later ones must agree with it.
+    /// Records a reply. Later replies to the same write must agree with the first.
     pub(super) fn answer(
         &mut self,
         call: usize,
@@ -212,7 +212,7 @@ impl World {
         self.clients[client].context.join(&whole);
     }
 
-    /// What an outcome shows; `None` when it shows nothing.
+    /// Extracts the observed row and its etag from an outcome, or returns `None` if the outcome has none.
     fn seen(
         &mut self,
         outcome: &Outcome,
@@ -247,7 +247,8 @@ impl World {
     }
 }
 
-/// An action in the product's words; `version` is what it writes, `etag` that of the version it may expect.
+/// Converts an action to the product's type. `version` is the version to write, and `etag` belongs to the expected
+/// version.
 fn does(action: Action, version: Version, etag: &bytes::Bytes) -> Does {
     match action {
         Action::Read => Does::Read,

@@ -9,10 +9,10 @@ use hansa_consistency::version::{Ballot, ShardEpoch};
 use super::proposer::{Group, Phase, Proposal};
 use super::world::{Body, Calls, Envelope, PROPOSERS, World};
 
-/// Attempts that are handed to another proposer, per thousand.
+/// The probability that an attempt is forwarded to another proposer, in thousandths.
 const COMBINED_PERMILLE: u64 = 250;
 
-/// A group that another proposer handed over.
+/// A group that another proposer forwarded to this node.
 #[derive(Clone, Debug)]
 pub(super) struct Handed {
     from: usize,
@@ -23,11 +23,11 @@ pub(super) struct Handed {
 }
 
 impl World {
-    /// Hands the node's group to another proposer, now and then; whether it did.
+    /// Randomly forwards the node's group to another proposer. Returns whether it did.
     pub(super) fn combines(&mut self, at: usize, round: u64) -> bool {
         let free = |group: &Group| group.handed.is_empty();
         let group = self.nodes[at].coordinator.group.as_ref();
-        // Without faults nothing is left to chance: scripts count on it.
+        // Without faults, make no random choices, because the scripted schedules depend on that.
         if !self.faulty || !group.is_some_and(free) || !self.nodes[at].votes {
             return false;
         }
@@ -52,7 +52,7 @@ impl World {
         true
     }
 
-    /// The node's own group as a batch; none when no call is in it.
+    /// Returns the node's own group as a batch, or `None` if the group has no calls.
     fn own_batch(&self, at: usize) -> Option<Batch> {
         let group = self.nodes[at].coordinator.group.as_ref()?;
         let known = &self.history.calls;
@@ -67,7 +67,7 @@ impl World {
         (!group.calls.is_empty()).then_some(batch)
     }
 
-    /// What goes out under the node's next ballot, and the calls of all of it.
+    /// Returns the batches for the node's next ballot, with all their calls.
     pub(super) fn batches(&self, at: usize) -> Batches {
         let group = self.nodes[at].coordinator.group.as_ref();
         let handed = group.map_or(&[][..], |group| &group.handed);
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Another proposer's group arrives.
+    /// Handles a group forwarded by another proposer.
     pub(super) fn on_combine(&mut self, question: Envelope) {
         let Envelope {
             from,
@@ -110,7 +110,7 @@ impl World {
         }
     }
 
-    /// A node's ballot is chosen: tells the proposers whose groups it carried.
+    /// Sends the results of a chosen ballot to the proposers whose groups it included.
     pub(super) fn answer_handed(&mut self, at: usize, group: &Group, proposal: &Proposal) {
         let mut outcomes = proposal.outcomes.iter().skip(proposal.calls.len()).cloned();
         for handed in &group.handed {
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// The group was chosen under another proposer's ballot.
+    /// Handles the reply that a forwarded group was chosen under another proposer's ballot.
     pub(super) fn on_combined(
         &mut self,
         at: usize,
@@ -169,7 +169,7 @@ impl World {
         self.next_group(at);
     }
 
-    /// A group that was not answered for long is proposed here, once no other one is.
+    /// Proposes an overdue forwarded group locally, if no other group is in progress.
     pub(super) fn take_back(&mut self, at: usize) {
         let (now, patience) = (self.now, self.patience());
         let coordinator = &mut self.nodes[at].coordinator;
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    /// Tells the others before the ballot is chosen. Only a mutant does.
+    /// Replies to the other proposers before the ballot is chosen. Only a mutant does this.
     pub(super) fn answer_handed_early(&mut self, at: usize) {
         let group = self.nodes[at].coordinator.group.clone();
         if self.rules.broken(Mutant::CombinedBeforeChosen)
@@ -194,7 +194,7 @@ impl World {
     }
 }
 
-/// Groups that go out under one ballot.
+/// The groups that are proposed under one ballot.
 pub(super) struct Batches {
     pub(super) batches: Vec<Batch>,
     /// The calls of their operations, in order.

@@ -15,11 +15,11 @@ use super::combining::Batches;
 use super::proposer::{Phase, Proposal};
 use super::world::{Body, Calls, Envelope, World};
 
-/// Attempts that are delegated where they can be, per thousand.
+/// The probability that an eligible attempt is delegated, in thousandths.
 const DELEGATED_PERMILLE: u64 = 500;
 
 impl World {
-    /// Delegates the node's group under a fresh ballot, now and then; whether it did.
+    /// Randomly delegates the node's group under a new ballot. Returns whether it did.
     pub(super) fn delegated(&mut self, at: usize, round: u64, ballot: Ballot) -> bool {
         let votes = self.nodes[at].votes || self.rules.broken(Mutant::DelegatesWithoutVote);
         if !self.faulty || !votes || !self.random.chance(DELEGATED_PERMILLE) {
@@ -59,7 +59,7 @@ impl World {
         true
     }
 
-    /// Nodes in any order, as many as complete a quorum with this one.
+    /// Picks a random route whose nodes form a quorum with this node.
     fn way(&mut self, at: usize) -> Vec<NodeId> {
         let mut others: Vec<NodeId> = (0..self.nodes.len())
             .filter(|node| *node != at)
@@ -74,7 +74,7 @@ impl World {
         way
     }
 
-    /// The proposer's own promise, written before it is shipped; `None` when it promised a higher ballot.
+    /// Stores and returns the proposer's own promise, or returns `None` if it has promised a higher ballot.
     fn own_promise(&mut self, at: usize, ballot: Ballot) -> Option<Promise> {
         let node = &mut self.nodes[at];
         let reused = self.rules.broken(Mutant::DelegationReusesBallot);
@@ -87,7 +87,7 @@ impl World {
         Some(self.promise(at))
     }
 
-    /// Sends a group to the next node on its way.
+    /// Sends a group to the next node on its route.
     fn pass_on(&mut self, at: usize, mut group: Delegate, calls: Calls) {
         if !group.ahead.is_empty() {
             let next = group.ahead.remove(0);
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    /// Sends something that belongs to the proposer's conversation.
+    /// Sends a message with the proposer's epoch and round.
     fn send_on(&mut self, at: usize, to: NodeId, vote: &Vote, body: Body) {
         self.send(Envelope {
             from: at,
@@ -107,7 +107,7 @@ impl World {
         });
     }
 
-    /// A group comes by; the refusal for its proposer, if it is refused.
+    /// Handles a delegated group on its outbound route. Returns the rejection for the proposer, if any.
     pub(super) fn on_delegate(&mut self, at: usize, group: Delegate, calls: Calls) -> Option<Body> {
         let ballot = group.ballot;
         let place = self.place(at, ballot);
@@ -147,7 +147,7 @@ impl World {
         None
     }
 
-    /// A group comes back that this node has promised; the refusal for its proposer, if it is refused.
+    /// Handles an executed group on its return route. Returns the rejection for the proposer, if any.
     pub(super) fn on_delegated_back(&mut self, at: usize, group: Delegated) -> Option<Body> {
         let slot = &mut self.nodes[at].slot;
         match slot.accept(group.ballot, &group.executed.value, self.rules) {
@@ -157,7 +157,7 @@ impl World {
         None
     }
 
-    /// Writes down what this node has accepted, and sends it to the next one on the way back.
+    /// Stores this node's acceptance, and forwards the group to the next node on the return route.
     fn pass_back(&mut self, at: usize, mut group: Delegated) {
         let (node, rules) = (&mut self.nodes[at], self.rules);
         let promised = |next: &Ballot| node.slot.promise_along(*next, rules);
@@ -172,7 +172,8 @@ impl World {
         }
     }
 
-    /// All others on the way have accepted what was made of the group: it is accepted here, too.
+    /// Handles the return of a group to its proposer. All other nodes on the route have accepted the result, so the
+    /// proposer accepts it too.
     pub(super) fn on_delegated(&mut self, at: usize, made: Delegated) {
         let ballot = made.ballot;
         let Some(group) = &mut self.nodes[at].coordinator.group else {
@@ -182,7 +183,7 @@ impl World {
             return;
         }
         if !self.nodes[at].votes && !self.rules.broken(Mutant::DelegatesWithoutVote) {
-            // It lost its vote meanwhile.
+            // The node lost its vote in the meantime.
             self.begin_attempt(at);
             return;
         }
@@ -201,7 +202,7 @@ impl World {
         });
         self.counts.delegated += 1;
         if decides || !self.nodes[at].votes {
-            // Only a mutant gets here without its vote, and counts what it accepts.
+            // Only a mutant gets here without a vote. It counts its own acceptance anyway.
             self.on_chosen(at);
             return;
         }

@@ -13,19 +13,19 @@ use hansa_consistency::version::ShardEpoch;
 use super::proposer::Coordinator;
 use super::world::World;
 
-/// A readmission under way; one at a time.
+/// A readmission in progress. At most one exists at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Readmission {
     node: usize,
     epoch: ShardEpoch,
-    /// Who has not handed over yet.
+    /// The replicas that have not sent their state yet.
     missing: BTreeSet<usize>,
-    /// The join of what was handed over.
+    /// The join of the states received so far.
     slot: Slot,
 }
 
 impl World {
-    /// A node stops and starts again. What it had not written is gone; what clients asked of it is forgotten.
+    /// Restarts a node, which loses its unsynced state and its pending calls.
     pub(super) fn crash(&mut self, at: usize) {
         self.trace
             .note(self.now, (b'X', at), || format!("n{at} crashes"));
@@ -36,7 +36,7 @@ impl World {
         node.clock += 10;
     }
 
-    /// A node loses everything and asks to be readmitted under a new incarnation.
+    /// Destroys a node's data, and starts its readmission under a new incarnation.
     pub(super) fn wipe(&mut self, at: usize) {
         self.trace
             .note(self.now, (b'W', at), || format!("n{at} loses its data"));
@@ -65,7 +65,7 @@ impl World {
         });
     }
 
-    /// The next replica, by chance, adopts the epoch and hands over; the last one readmits.
+    /// Lets a random remaining replica adopt the epoch and send its state. The last replica completes the readmission.
     pub(super) fn hand_over(&mut self) {
         let Some(mut readmission) = self.readmission.take() else {
             return;

@@ -7,7 +7,7 @@ use super::proposer::{Group, Phase};
 use super::world::World;
 
 impl World {
-    /// A node's group is chosen: keeps the ballot that its quorum promised along with it.
+    /// Saves the next ballot that a quorum promised while accepting the chosen group.
     pub(super) fn keep_ballot(&mut self, at: usize, group: &Group) {
         let Phase::Accept(proposal) = &group.phase else {
             return;
@@ -17,7 +17,8 @@ impl World {
         self.nodes[at].coordinator.kept = kept;
     }
 
-    /// Proposes the node's group under the kept ballot, if it has one and nobody came by; whether it did.
+    /// Proposes the node's group under its reserved ballot, unless another proposer has intervened. Returns whether it
+    /// did.
     pub(super) fn goes_on(&mut self, at: usize) -> bool {
         let kept = self.nodes[at].coordinator.kept;
         if !self.rules.broken(Mutant::KeptTwice) {
@@ -28,7 +29,7 @@ impl World {
         let Some((ballot, mut base)) = base else {
             return false;
         };
-        // A read is proposed to show what a quorum holds: it has to ask one.
+        // A read must report a quorum's state, so it cannot skip the prepare phase.
         let reads = |batch: &hansa_consistency::register::Batch| {
             let mut actions = batch.operations.iter().map(|it| &it.action);
             actions.any(|action| *action == Action::Read)

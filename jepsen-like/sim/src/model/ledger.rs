@@ -16,13 +16,13 @@ use hansa_consistency::version::{Ballot, ShardEpoch, Tag};
 use super::calls::Version;
 use super::trace::short;
 
-/// What went out under one ballot.
+/// The proposal of one ballot.
 #[derive(Clone, Debug)]
 struct Proposal {
-    /// The ballot of the value it was made from.
+    /// The ballot of the value from which this value was derived.
     parent: Ballot,
     value: Arc<StrongValue>,
-    /// Calls it answers as done, now or by an earlier ballot.
+    /// The calls that the proposal reports as applied, by this ballot or an earlier one.
     done: BTreeSet<usize>,
 }
 
@@ -52,7 +52,7 @@ impl Ledger {
         self.chosen.len()
     }
 
-    /// A value goes out under a ballot.
+    /// Records the proposal of a value under a ballot.
     pub(super) fn proposed(
         &mut self,
         ballot: Ballot,
@@ -67,7 +67,7 @@ impl Ledger {
         });
     }
 
-    /// Names the version that an etag stands for. Two writes never share one.
+    /// Records the version that an etag identifies. Two writes must never share an etag.
     pub(super) fn name(&mut self, etag: &Bytes, version: Version) {
         let named = *self.versions.entry(etag.clone()).or_insert(version);
         if named != version {
@@ -75,7 +75,7 @@ impl Ledger {
         }
     }
 
-    /// The version of an etag; `None` when nobody made it.
+    /// Returns the version of an etag, or `None` if no write produced it.
     pub(super) fn version(&self, etag: &Bytes) -> Option<Version> {
         match etag.is_empty() {
             true => Some(super::calls::NEVER),
@@ -91,7 +91,7 @@ impl Ledger {
         }
     }
 
-    /// An acceptor holds a ballot as its accepted one in an epoch; `true` when this makes it chosen.
+    /// Records that an acceptor has accepted a ballot in an epoch. Returns `true` if this makes the ballot chosen.
     pub(super) fn holds(
         &mut self,
         ballot: Ballot,
@@ -103,7 +103,7 @@ impl Ledger {
         holders.count(node) && holders.reached(voters) && self.chosen.insert(ballot)
     }
 
-    /// S7: a row of the eventual view shows nothing unchosen.
+    /// S7: the eventual view shows only chosen values.
     pub(super) fn check_view(&mut self, record: &Record) {
         if record.chosen != Ballot::ZERO && !self.chosen.contains(&record.chosen) {
             let ballot = short(record.chosen);
@@ -130,7 +130,7 @@ impl Ledger {
         }
     }
 
-    /// The ballots that a ballot's value was made from, itself first.
+    /// Returns a ballot, followed by the ballots from which its value was derived.
     fn lineage(&self, ballot: Ballot) -> impl Iterator<Item = Ballot> + '_ {
         std::iter::successors(Some(ballot), |b| self.proposals.get(b).map(|p| p.parent))
             .take_while(|b| *b != Ballot::ZERO)
@@ -149,7 +149,7 @@ impl Ledger {
         }
     }
 
-    /// S3: each chosen value was made from the one before, and lacks nothing of it.
+    /// S3: each chosen value derives from the previous chosen value, and includes all of its state.
     fn broken_link(&self) -> Option<String> {
         let later = self.chosen.iter().skip(1);
         for (earlier, later) in self.chosen.iter().zip(later) {

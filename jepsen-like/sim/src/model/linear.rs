@@ -11,18 +11,18 @@ use hansa_consistency::topology::ValueType;
 
 use super::calls::{Action, Call, EVENTUAL, EVENTUAL_MAX, History, ObservedRow, Version};
 
-/// The sequential object.
+/// The state of the sequential specification.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct State {
     /// A counter's total, or a register's version.
     shown: i64,
-    /// The eventual writes that have joined, as bits.
+    /// A bit set of the eventual writes that have joined the row.
     joined: u32,
 }
 
 struct Search<'a> {
     history: &'a History,
-    /// Bits of the calls that were answered.
+    /// A bit set of the answered calls.
     answered: u32,
     tried: BTreeSet<(u32, State)>,
 }
@@ -66,7 +66,7 @@ impl Search<'_> {
             })
     }
 
-    /// The states that a call can leave behind when it comes next, by time `bound` at the latest.
+    /// Returns the possible states after a call that comes next in the order, no later than the time `bound`.
     fn after(&self, index: usize, call: &Call, state: State, bound: u64) -> Vec<State> {
         match self.history.value_type {
             ValueType::Counter => self

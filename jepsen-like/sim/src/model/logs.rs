@@ -13,7 +13,7 @@ use super::calls::{EVENTUAL, EventualWrite, Version};
 use super::world::{World, describe_state};
 
 impl World {
-    /// Appends an entry to a node's own log, durably, and applies it there; its clock value.
+    /// Durably appends an entry to a node's own log, and applies it at that node.
     pub(super) fn append(
         &mut self,
         at: usize,
@@ -114,7 +114,7 @@ impl World {
         self.append(at, hlc, state, Ballot::ZERO, deps);
     }
 
-    /// A client's own eventual writes that a node has applied, as bits.
+    /// Returns a bit set of a client's own eventual writes that a node has applied.
     pub(super) fn own_writes_at(&self, client: usize, at: usize) -> u32 {
         let applied = |dot: &Dot| {
             let applied = self.nodes[at].applied.get(&dot.origin);

@@ -4,7 +4,7 @@ use hansa_consistency::mutants::Mutant;
 #[cfg(feature = "mutants")]
 use hansa_consistency::mutants::Rules;
 
-/// The rules that the model is responsible for, each with what goes wrong without it.
+/// Returns the mutants that the model must detect, each with the anomaly that it causes.
 #[must_use]
 pub fn mutants() -> Vec<(Mutant, &'static str)> {
     MUTANTS.to_vec()
@@ -140,19 +140,19 @@ const MUTANTS: &[(Mutant, &str)] = &[
     ),
 ];
 
-/// How a broken rule was noticed.
+/// How a mutant was detected.
 #[cfg(feature = "mutants")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caught {
-    /// Schedules run, the telling one included. A scripted schedule counts as one.
+    /// The number of schedules, including the one that detected the mutant. A scripted schedule counts as one.
     pub schedules: u64,
-    /// The invariant and what was seen.
+    /// The violated invariant and the observed behavior.
     pub what: String,
 }
 
-/// Breaks one rule and runs schedules until it is noticed; `None` if `budget` schedules do not tell.
+/// Runs schedules with a mutant until it is detected. Returns `None` if `budget` schedules do not detect it.
 ///
-/// Rules that chance reaches too seldom are tried on a scripted schedule first.
+/// A mutant that random schedules rarely expose is first tested with a scripted schedule.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn catch(mutant: Mutant, budget: u64) -> Option<Caught> {
@@ -165,7 +165,7 @@ pub fn catch(mutant: Mutant, budget: u64) -> Option<Caught> {
     catch_by_chance(mutant, budget)
 }
 
-/// As [`catch`], by random schedules alone.
+/// Like [`catch`], but only with random schedules.
 #[cfg(feature = "mutants")]
 pub(super) fn catch_by_chance(mutant: Mutant, budget: u64) -> Option<Caught> {
     let options = super::ModelOptions {

@@ -22,29 +22,30 @@ use super::reading::StrongRead;
 use super::trace::short;
 use super::world::{Body, Envelope, World, describe_value};
 
-/// Operations combined under one ballot, at most.
+/// The maximum number of operations in a group.
 const GROUP_MAX: usize = 3;
 
-/// Groups that other proposers were handed at once, at most.
+/// The maximum number of groups that are forwarded to other proposers at once.
 const AWAY_MAX: usize = 2;
 
-/// Steps per acceptor after which lost votes are given up.
+/// The timeout for votes, in steps per acceptor.
 const PATIENCE: u64 = 20;
 
-/// What a node coordinates. A crash forgets it.
+/// A node's coordinator state, which a crash discards.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
     queue: VecDeque<usize>,
-    /// Groups of other proposers, for the next ballot; of each its newest.
+    /// The groups that other proposers forwarded, waiting for the next ballot. Only the newest copy of each group is
+    /// kept.
     pub(super) handed: Vec<Handed>,
     /// The group that is proposed here.
     pub(super) group: Option<Group>,
-    /// Groups that another proposer was handed.
+    /// The groups that were forwarded to another proposer.
     pub(super) away: Vec<Group>,
     /// The ballot that a quorum promised for the next group.
     pub(super) kept: Option<Kept>,
     pub(super) reads: BTreeMap<u64, StrongRead>,
-    /// Calls nobody waits for any more at this node.
+    /// The calls for which no client waits at this node anymore.
     dropped: BTreeSet<usize>,
 }
 
@@ -55,7 +56,7 @@ pub(super) struct Group {
     pub(super) calls: Vec<usize>,
     /// Groups of other proposers under the same ballot.
     pub(super) handed: Vec<Handed>,
-    /// Whether it was proposed: from then on its calls are fixed.
+    /// Whether the group has been proposed, which fixes its calls.
     pub(super) proposed: bool,
     pub(super) round: u64,
     pub(super) since: u64,
@@ -64,9 +65,9 @@ pub(super) struct Group {
 
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// Another region was handed the group under this ballot.
+    /// The group was delegated to another region under this ballot.
     Delegate(Ballot),
-    /// Another proposer was handed the group.
+    /// The group was forwarded to this proposer.
     Combine(usize),
     Prepare(Attempt),
     Accept(Proposal),
@@ -79,11 +80,11 @@ pub(super) enum Phase {
 pub(super) struct Proposal {
     pub(super) ballot: Ballot,
     pub(super) value: Arc<StrongValue>,
-    /// The proposer's own calls; those of the groups handed to it come behind.
+    /// The proposer's own calls. In `outcomes`, the calls of forwarded groups follow them.
     pub(super) calls: Vec<usize>,
     pub(super) outcomes: Vec<Outcome>,
     pub(super) votes: Tally,
-    /// The ballot asked for along with this one.
+    /// The next ballot, whose promise is requested together with this accept.
     pub(super) along: Option<Along>,
 }
 
@@ -93,7 +94,7 @@ impl Coordinator {
         self.group.is_none() && self.away.len() < AWAY_MAX
     }
 
-    /// The lowest number of a group that is under way.
+    /// Returns the lowest number of any group in progress.
     pub(super) fn oldest(&self) -> Option<u64> {
         let groups = self.group.iter().chain(&self.away);
         groups.map(|group| group.number).min()
@@ -101,18 +102,18 @@ impl Coordinator {
 }
 
 impl World {
-    /// Steps after which a conversation with the acceptors starts over.
+    /// Returns the number of steps after which a phase times out and restarts.
     pub(super) fn patience(&self) -> u64 {
         PATIENCE * self.nodes.len() as u64
     }
 
-    /// A number no conversation has had.
+    /// Returns a new, unique round number.
     pub(super) fn fresh_round(&mut self) -> u64 {
         self.rounds += 1;
         self.rounds
     }
 
-    /// A call to propose arrives at a node.
+    /// Queues a call to be proposed at a node.
     pub(super) fn enqueue(&mut self, at: usize, call: usize) {
         let coordinator = &mut self.nodes[at].coordinator;
         coordinator.dropped.remove(&call);
@@ -164,7 +165,7 @@ impl World {
         }
     }
 
-    /// Starts an attempt at a node's group under a fresh ballot; ends the group if nobody waits.
+    /// Starts an attempt for a node's group under a new ballot, or ends the group if no client is waiting.
     pub(super) fn begin_attempt(&mut self, at: usize) {
         self.fill_group(at);
         let round = self.fresh_round();
@@ -190,7 +191,7 @@ impl World {
         }
     }
 
-    /// A fresh ballot; a mutant goes on under that of a delegation.
+    /// Returns a new ballot. One mutant reuses the ballot of a delegation instead.
     fn next_ballot(&mut self, at: usize) -> Ballot {
         let group = self.nodes[at].coordinator.group.as_ref();
         if let Some(Phase::Delegate(ballot)) = group.map(|group| &group.phase)
@@ -201,7 +202,7 @@ impl World {
         self.fresh_ballot(at)
     }
 
-    /// A fresh ballot and, reserved for later, the one that follows it.
+    /// Returns a new ballot, and reserves the following ballot for later.
     pub(super) fn fresh_ballot(&mut self, at: usize) -> Ballot {
         let n = self.tick(at).0;
         self.tick(at);
@@ -282,14 +283,15 @@ impl World {
             ballot,
             hlc: self.tick(at),
             value_type: self.shape.value_type,
-            // Nothing is forgotten here: the simulator does that.
+            // The model does not collect tombstones. The simulator tests that.
             floor: Watermark::default(),
             dedup_sessions: self.shape.dedup_sessions,
             rules: self.rules,
         }
     }
 
-    /// A quorum has promised: applies the group to what it reported and asks for acceptance, and for the next ballot.
+    /// Applies the group to the state that a quorum reported, and requests acceptance and a promise for the next
+    /// ballot.
     pub(super) fn propose(&mut self, at: usize, ballot: Ballot, next: Ballot, mut base: Base) {
         let Some(group) = &mut self.nodes[at].coordinator.group else {
             return;
@@ -368,7 +370,7 @@ impl World {
         self.ledger.proposed(ballot, parent, value, done);
     }
 
-    /// Another call's value under the same ballot. Only a mutant makes one.
+    /// Proposes another call's value under the same ballot. Only a mutant does this.
     fn second_proposal(&mut self, at: usize, ballot: Ballot, base: &Base) -> Option<Proposal> {
         if !self.rules.broken(Mutant::DoubleBallot) {
             return None;
@@ -404,7 +406,7 @@ impl World {
         }
     }
 
-    /// The group's value is chosen: logs it, answers, goes on.
+    /// Completes the chosen group and starts the next group.
     pub(super) fn on_chosen(&mut self, at: usize) {
         let Some(group) = self.nodes[at].coordinator.group.take() else {
             return;
@@ -414,12 +416,12 @@ impl World {
         self.end_group(at);
     }
 
-    /// A group that is chosen: logs it, and answers.
+    /// Logs a chosen group's value and answers its calls.
     pub(super) fn conclude_group(&mut self, at: usize, group: &Group) {
         if let Phase::Accept(proposal) = &group.phase {
             self.answer_handed(at, group, proposal);
             let context = match proposal.calls.is_empty() {
-                // Whose group it is logs it.
+                // The proposers that forwarded the groups log the value.
                 true => Context::new(),
                 false => self.log_chosen(at, proposal.ballot, &proposal.value),
             };
@@ -432,7 +434,7 @@ impl World {
         }
     }
 
-    /// Logs a chosen value in a node's own log; the context that a reply with it carries.
+    /// Appends a chosen value to a node's own log, and returns the context for replies with that value.
     pub(super) fn log_chosen(&mut self, at: usize, ballot: Ballot, value: &StrongValue) -> Context {
         let mut context = value.deps.clone();
         if let Some(state) = value.state.clone() {
@@ -443,11 +445,11 @@ impl World {
         context
     }
 
-    /// An acceptor refused: pauses, then a new ballot.
+    /// Handles a rejection by pausing before the next ballot.
     fn on_refused(&mut self, at: usize, promised: Ballot) {
         let until = self.now + self.random.below(self.patience());
         let node = &mut self.nodes[at];
-        // Ballots are clock values: having seen it, the next one lies above.
+        // Ballots are clock values, so advancing the clock makes the next ballot higher.
         node.clock = node.clock.max(promised.n);
         if let Some(group) = &mut node.coordinator.group {
             group.phase = Phase::Paused { until };
@@ -455,7 +457,7 @@ impl World {
         }
     }
 
-    /// A timer: pauses that are over and votes that were lost.
+    /// Handles a timer tick by retrying attempts whose pause has ended or whose votes timed out.
     pub(super) fn wake(&mut self, at: usize) {
         let patience = self.patience();
         let group = self.nodes[at].coordinator.group.as_ref();
@@ -472,17 +474,17 @@ impl World {
         self.wake_reads(at);
     }
 
-    /// A deadline at a node: the call is no longer waited for there.
+    /// Stops waiting for a call at a node, as if its deadline had passed.
     pub(super) fn give_up(&mut self, at: usize, call: usize) {
         let coordinator = &mut self.nodes[at].coordinator;
         coordinator.dropped.insert(call);
         coordinator.reads.retain(|_, read| read.call != call);
     }
 
-    /// Starts everything that a node coordinates over: its epoch changed.
+    /// Restarts all of a node's attempts and reads after an epoch change.
     pub(super) fn restart_all(&mut self, at: usize) {
         for group in &mut self.nodes[at].coordinator.away {
-            // Whatever is answered now is of the old epoch.
+            // Any pending reply belongs to the old epoch.
             (group.round, group.since) = (0, 0);
         }
         if self.nodes[at].coordinator.group.is_some() {
@@ -494,7 +496,7 @@ impl World {
         }
     }
 
-    /// Answers a compare-and-set from the own slot if it would fail there. Only a mutant does.
+    /// Rejects a compare-and-set based only on the local slot. Only a mutant does this.
     pub(super) fn refused_from_cache(&mut self, at: usize, call: usize) -> bool {
         let action = &self.history.calls[call].operation.action;
         let (Action::CompareAndSet(expect, _), true) =

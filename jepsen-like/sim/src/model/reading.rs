@@ -12,12 +12,12 @@ use hansa_consistency::version::Ballot;
 
 use super::world::{Body, World};
 
-/// One strong read under way.
+/// A strong read in progress.
 #[derive(Clone, Debug)]
 pub(super) struct StrongRead {
     pub(super) call: usize,
     since: u64,
-    /// What the node had accepted when it asked: answers leave that value out.
+    /// The ballot and value that the node had accepted when the read began. Replies omit that value.
     had: (Ballot, Option<Arc<StrongValue>>),
     reading: Reading,
     /// The unproven value that is being sent again.
@@ -32,7 +32,8 @@ struct Helped {
 }
 
 impl World {
-    /// Begins a strong read at a node; what is known here to need absorbing is proposed at once.
+    /// Begins a strong read at a node. If the node already knows of eventual writes to absorb, it proposes the read
+    /// immediately.
     pub(super) fn begin_read(&mut self, at: usize, call: usize) {
         let node = &self.nodes[at];
         let behind = node.record.as_ref().is_some_and(|record| {
@@ -58,7 +59,7 @@ impl World {
         self.ask_all(at, round, &Body::Read(have));
     }
 
-    /// Whether reads absorb: mutants that show eventual state otherwise must be let.
+    /// Returns whether reads absorb eventual writes. Two mutants expose eventual state in other ways instead.
     fn reads_absorb(&self) -> bool {
         !self.rules.broken(Mutant::StrongReadJoinsEventual)
             && !self.rules.broken(Mutant::QuorumEqualityInsteadOfAbsorption)
@@ -80,7 +81,8 @@ impl World {
             return;
         }
         if answer.value.is_none() && answer.accepted > Ballot::ZERO {
-            // Left out because this node had it when it asked; meanwhile it may have accepted others.
+            // The reply omits the value that this node had when the read began. The node's slot may have changed since
+            // then.
             if answer.accepted != read.had.0 {
                 return;
             }
@@ -123,7 +125,7 @@ impl World {
         }
     }
 
-    /// A higher ballot is about: the read is proposed like a write.
+    /// Handles a rejection due to a higher ballot by proposing the read like a write.
     pub(super) fn on_help_refused(&mut self, at: usize, round: u64) {
         self.propose_read(at, round);
     }
@@ -134,8 +136,9 @@ impl World {
         }
     }
 
-    /// The value is chosen: answers it, once an entry here carries its ballot or a later one; unless it lacks what
-    /// this node has applied, on which the session may count.
+    /// Answers a read with a chosen value, after ensuring that a local log entry has its ballot or a later one. If the
+    /// value lacks eventual writes that this node has applied, proposes the read instead, because the session may
+    /// depend on them.
     fn finish_read(&mut self, at: usize, round: u64, ballot: Ballot, value: &StrongValue) {
         if self.reads_absorb() && self.eventual_beyond(at, Some(value)).is_some() {
             self.propose_read(at, round);
@@ -160,7 +163,7 @@ impl World {
         self.answer(read.call, &Outcome::Read, value, context);
     }
 
-    /// Starts reads over whose answers were lost.
+    /// Restarts the reads that have timed out.
     pub(super) fn wake_reads(&mut self, at: usize) {
         let patience = self.patience();
         let reads = self.nodes[at].coordinator.reads.iter();
@@ -171,7 +174,6 @@ impl World {
         }
     }
 
-    /// Starts a read over.
     pub(super) fn restart_read(&mut self, at: usize, round: u64) {
         if let Some(read) = self.nodes[at].coordinator.reads.remove(&round) {
             self.begin_read(at, read.call);

@@ -11,10 +11,10 @@ use super::{causes, linear};
 /// Steps per schedule with one acceptor per region; more acceptors get more.
 const STEPS: u64 = 340;
 
-/// Steps in quiet after which the last read must have been answered.
+/// The number of fault-free steps within which the final read must be answered.
 const QUIET_STEPS: u64 = 20_000;
 
-/// What became of a schedule.
+/// The result of a schedule.
 pub(super) struct Outcome {
     pub(super) fingerprint: u64,
     pub(super) calls: u64,
@@ -22,11 +22,11 @@ pub(super) struct Outcome {
     pub(super) chosen: u64,
     pub(super) counts: Counts,
     pub(super) violation: Option<String>,
-    /// Readable lines, if they were asked for.
+    /// The readable trace, if requested.
     pub(super) lines: Vec<String>,
 }
 
-/// Runs the schedule that a seed stands for.
+/// Runs the schedule of a seed.
 pub(super) fn run(seed: u64, rules: Rules, readable: bool) -> Option<Outcome> {
     let mut random = Random::new(seed);
     let shape = Shape::drawn(&mut random);
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Delivers a message: the oldest as often as any.
+    /// Delivers either the oldest message or a random message, with equal probability.
     fn deliver_some(&mut self) {
         if let Some(position) = self.random.first_or_any(self.network.len()) {
             self.deliver(position);
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Quiet, one last read, and the verdict on everything.
+    /// Ends the faults, performs the final read, and runs all checks.
     pub(super) fn conclude(mut self) -> Outcome {
         if self.ledger.violation().is_none() {
             self.look_at_the_end();
@@ -127,7 +127,7 @@ impl World {
         outcome
     }
 
-    /// Everything heals, nobody else asks, and one client reads once more.
+    /// Heals all faults, abandons all other calls, and performs the final read.
     fn look_at_the_end(&mut self) {
         while self.readmission.is_some() {
             self.hand_over();

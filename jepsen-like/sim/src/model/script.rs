@@ -7,13 +7,14 @@ use hansa_jepsen_check::random::Random;
 use super::calls::Action;
 use super::world::{Body, Envelope, Shape, World};
 
-/// A read meets an acceptor that knows a later ballot chosen than the one it accepted.
+/// Runs a schedule in which a read reaches an acceptor that knows of a chosen ballot above its accepted ballot.
 ///
-/// n0 proposes A, which n0 alone accepts. A read at n1 asks n2, which answers that it holds nothing. n1 proposes B,
-/// which n1 and n2 accept: chosen. B's entry reaches n0, and only now n0 answers the read: it accepted A, and knows
-/// B chosen. That proves nothing about A. Returned is the violation, if the rules in force take it for a proof.
+/// n0 proposes A, which only n0 accepts. A read at n1 queries n2, which has no value. n1 proposes B, which n1 and n2
+/// accept, so B is chosen. B's entry reaches n0, and only then does n0 answer the read: it has accepted A, and knows
+/// that B is chosen. This does not prove that A is chosen. Returns the violation if `rules` treat it as a proof.
 ///
-/// A adds more than B, so that A's value does not lack B's: else the read would be proposed for another reason.
+/// A adds more than B, so that A's value appears to include B's. Otherwise the read would be proposed for another
+/// reason.
 pub(super) fn commit_above_accepted(rules: Rules) -> Option<String> {
     let shape = Shape {
         regions: 3,
@@ -52,7 +53,7 @@ fn is_read(message: &Envelope) -> bool {
 }
 
 impl World {
-    /// Delivers every message of a kind, and what it brings about of that kind.
+    /// Delivers all matching messages, including those that the deliveries cause.
     fn pass(&mut self, kind: impl Fn(&Envelope) -> bool) {
         while let Some(position) = self.network.iter().position(&kind) {
             self.now += 1;

@@ -48,7 +48,7 @@ use ledger::Ledger;
 
 pub use mutants::MUTANTS;
 
-/// What a run added up to.
+/// The totals of a run of the seal model.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SealReport {
     /// Schedules run.
@@ -75,7 +75,8 @@ impl fmt::Display for SealReport {
     }
 }
 
-/// Runs so many schedules from a seed on, without the rule `broken`, until one breaks an invariant. Pure: equal arguments, equal report.
+/// Runs schedules with consecutive seeds and the mutant `broken`, until one violates an invariant. The same arguments always give the
+/// same report.
 #[must_use]
 pub fn run(schedules: u64, seed: u64, broken: Option<Mutant>) -> SealReport {
     let (mut report, mut fingerprint) = (SealReport::default(), Xxh3::new());
@@ -96,7 +97,7 @@ pub fn run(schedules: u64, seed: u64, broken: Option<Mutant>) -> SealReport {
     report
 }
 
-/// Runs one schedule. A panic is its violation: else it would end its thread, and the run would look clean.
+/// Runs one schedule, and turns a panic into a violation. Otherwise a panic would only end its thread, and the run would appear to pass.
 fn guarded(seed: u64, broken: Option<Mutant>, readable: bool) -> (Ledger, Trace) {
     std::panic::catch_unwind(|| schedule::run(seed, broken, readable)).unwrap_or_else(|_| {
         let mut ledger = Ledger::default();

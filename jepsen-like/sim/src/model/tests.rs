@@ -52,11 +52,11 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn the_script_proves_nothing_against_the_rules() {
+fn scripted_schedule_passes_without_mutants() {
     assert_eq!(script::commit_above_accepted(Rules::default()), None);
 }
 
-/// A counter's history: calls as (action, from, to, total), and when eventual writes were made.
+/// Builds a counter's history from calls, given as (action, start, end, total), and the times of eventual writes.
 fn counter(calls: &[(Action, u64, u64, i64)], eventual: &[u64]) -> History {
     let call = |&(action, invoked, at, total): &(Action, u64, u64, i64)| Call {
         client: 0,
@@ -89,7 +89,7 @@ fn counter(calls: &[(Action, u64, u64, i64)], eventual: &[u64]) -> History {
 }
 
 #[test]
-fn the_search_tells_orders_from_disorder() {
+fn search_accepts_only_linearizable_histories() {
     let good = |calls: &[_], eventual: &[u64]| linear::linearizable(&counter(calls, eventual));
     let (add, read) = (Action::Add(32), Action::Read);
     assert!(good(
@@ -123,10 +123,9 @@ fn operation(session: u64, seq: u32, issued: u64) -> Operation {
     }
 }
 
-/// Found by this model (seed 9521 of its first version): evicting a session's later request, issued by a slower
-/// clock, forgot its earlier one without a trace.
+/// Evicting a session's later request, issued by a slower clock, must not erase all evidence of its earlier request.
 #[test]
-fn an_evicted_session_s_earlier_request_stays_unknown() {
+fn earlier_request_of_an_evicted_session_stays_unknown() {
     let mut value = StrongValue::default();
     let mut apply = |n: u64, operation: Operation| {
         let place = Place {
@@ -160,7 +159,7 @@ fn an_evicted_session_s_earlier_request_stays_unknown() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn every_broken_rule_is_noticed() {
+fn every_mutant_is_detected() {
     for (mutant, what) in mutants() {
         assert!(catch(mutant, 20_000).is_some(), "{mutant:?}: {what}");
     }

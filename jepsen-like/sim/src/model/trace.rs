@@ -21,7 +21,7 @@ impl Trace {
         }
     }
 
-    /// Notes an event: `fact` tells it apart from others, `describe` puts it in words.
+    /// Records an event. `fact` goes into the fingerprint, and `describe` produces the readable line.
     pub(super) fn note(&mut self, now: u64, fact: impl Hash, describe: impl FnOnce() -> String) {
         (now, fact).hash(&mut self.fingerprint);
         if let Some(lines) = &mut self.lines {

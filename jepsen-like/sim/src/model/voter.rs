@@ -15,7 +15,7 @@ use super::trace::short;
 use super::world::{Body, Envelope, World};
 
 impl World {
-    /// A question arrives at its acceptor.
+    /// Handles a request at an acceptor.
     pub(super) fn on_question(&mut self, question: Envelope) {
         let at = question.to;
         if !self.nodes[at].votes {
@@ -68,7 +68,7 @@ impl World {
         Body::Promised(ballot, self.promise(at))
     }
 
-    /// What a node that promises holds.
+    /// Returns the state that a node reports with a promise.
     pub(super) fn promise(&self, at: usize) -> Promise {
         let slot = &self.nodes[at].slot;
         Promise {
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// Enters in the ledger what an acceptor holds in its epoch.
+    /// Records an acceptor's accepted ballot and epoch in the ledger.
     pub(super) fn holds(&mut self, at: usize) {
         let node = &self.nodes[at];
         let (ballot, epoch) = (node.slot.accepted, node.epoch);
@@ -135,7 +135,7 @@ impl World {
         })
     }
 
-    /// What a node reports of its eventual state: all of it, unless a value known chosen contains it.
+    /// Returns a node's eventual state, unless a value that is known to be chosen already includes it.
     pub(super) fn eventual_unproven(&self, at: usize) -> Option<Eventual> {
         let node = &self.nodes[at];
         let chosen = node.record.as_ref().map(|record| record.chosen);
@@ -143,7 +143,7 @@ impl World {
         self.eventual_beyond(at, node.slot.value.as_deref().filter(|_| proven))
     }
 
-    /// The node's eventual state, if a value lacks something of it.
+    /// Returns a node's eventual state, unless `value` already includes all of it.
     pub(super) fn eventual_beyond(
         &self,
         at: usize,
@@ -179,7 +179,7 @@ impl World {
         node.record = Some(Record::apply(before, node.region, &entry, &change, self.rules).0);
     }
 
-    /// A node adopts a newer epoch: what it coordinates starts over under new ballots.
+    /// Adopts a newer epoch, and restarts the node's attempts under new ballots.
     pub(super) fn adopt(&mut self, at: usize, epoch: ShardEpoch) {
         if self.nodes[at].epoch >= epoch {
             return;
@@ -189,7 +189,7 @@ impl World {
             format!("n{at} adopts epoch {}", epoch.n)
         });
         self.holds(at);
-        // Starting over keeps votes of two epochs apart as much as refusing them does: one rule.
+        // Restarting also keeps the votes of two epochs apart, so the mutant disables it along with the epoch checks.
         if !self.rules.broken(Mutant::EpochsCountedTogether) {
             self.restart_all(at);
         }

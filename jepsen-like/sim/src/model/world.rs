@@ -23,36 +23,36 @@ use super::ledger::Ledger;
 use super::proposer::Coordinator;
 use super::trace::{Trace, short};
 
-/// Proposers of every schedule: the first replica of each of so many regions. All replicas vote.
+/// The number of proposers: the first replica in each of the first regions. All replicas vote.
 pub(super) const PROPOSERS: usize = 3;
 
-/// Messages lost and sent twice, per thousand.
+/// The probabilities that a message is lost or duplicated, in thousandths.
 const LOST_PERMILLE: u64 = 60;
 const DOUBLED_PERMILLE: u64 = 40;
 
-/// Messages that come much later than others, per thousand, and how many of those arrive in a step, per thousand.
+/// The probabilities, in thousandths, that a message is delayed for a long time, and that a delayed message arrives in
+/// a given step.
 const LATE_PERMILLE: u64 = 30;
 const ARRIVES_PERMILLE: u64 = 6;
 
-/// What distinguishes one schedule from another beside chance.
+/// The parameters of a schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     /// Regions: three or five.
     pub(super) regions: usize,
     /// Acceptors in each region.
     pub(super) per_region: usize,
-    /// What the row holds.
     pub(super) value_type: ValueType,
-    /// Sessions whose request ids a value remembers.
+    /// The number of sessions whose request IDs a value remembers.
     pub(super) dedup_sessions: usize,
-    /// Acceptors that may lose everything in turn.
+    /// The number of data losses that may occur, one at a time.
     pub(super) wipes: u64,
-    /// Eventual writes, at most.
+    /// The maximum number of eventual writes.
     pub(super) eventual: usize,
 }
 
 impl Shape {
-    /// The shape a generator draws first.
+    /// Draws a random shape.
     pub(super) fn drawn(random: &mut Random) -> Shape {
         let register = random.chance(500);
         let (regions, per_region) = match random.below(10) {
@@ -77,42 +77,42 @@ impl Shape {
     }
 }
 
-/// What travels between nodes.
+/// A message between nodes.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     Prepare(Ballot),
     Promised(Ballot, Promise),
-    /// Accept this; the ballot that its proposer uses next may come along.
+    /// An accept request, optionally with the proposer's next ballot.
     Accept(Ballot, Arc<StrongValue>, Option<Ballot>),
-    /// Accepted; whether the next ballot is promised, too.
+    /// An acceptance, and whether the next ballot is also promised.
     Accepted(Ballot, bool),
-    /// Promise this, and execute it if that makes a quorum.
+    /// A request to promise a ballot, and to execute the group if the promise completes a quorum.
     Delegate(Delegate, Calls),
-    /// Executed, and on its way back.
+    /// An executed group on its return route.
     Delegated(Delegated),
-    /// Propose this with your own.
+    /// A request to propose this batch together with the receiver's own.
     Combine(Batch, Calls),
-    /// Proposed under this ballot, and chosen.
+    /// The reply that a forwarded batch was chosen under this ballot.
     Combined(Ballot, Combined),
     /// Refused: this higher ballot was promised.
     Nack(Ballot),
-    /// A strong read; the asker holds the value of this ballot already.
+    /// A strong read. The sender already has the value of this ballot.
     Read(Ballot),
     Answer(ReadAnswer),
-    /// The question's epoch is over: this is the newer one.
+    /// A rejection of the request's epoch, with the newer epoch.
     Stale(ShardEpoch),
 }
 
-/// The calls that a batch's operations are of: for the ledger alone.
+/// The calls to which a batch's operations belong. Only the ledger uses them.
 pub(super) type Calls = Vec<usize>;
 
-/// A message under way. An answer repeats the epoch and the round of its question.
+/// A message in flight. A reply repeats the epoch and the round of its request.
 #[derive(Clone, Debug)]
 pub(super) struct Envelope {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) epoch: ShardEpoch,
-    /// The conversation: unique to one phase of one attempt, or to one read.
+    /// Matches replies to requests. It is unique to one phase of one attempt, or to one read.
     pub(super) round: u64,
     pub(super) body: Body,
 }
@@ -124,11 +124,11 @@ pub(super) struct Node {
     pub(super) origin: Origin,
     /// The hybrid clock's newest value; its bound survives a crash.
     pub(super) clock: u64,
-    /// The acceptor's record as it answers.
+    /// The acceptor's state in memory.
     pub(super) slot: Slot,
-    /// The acceptor's record as it survives a crash.
+    /// The acceptor's durable state, which survives a crash.
     pub(super) written: Slot,
-    /// Whether it votes: not between losing its data and readmission.
+    /// Whether the node votes. False from a data loss until readmission.
     pub(super) votes: bool,
     pub(super) epoch: ShardEpoch,
     /// The row in the eventual view.
@@ -151,7 +151,7 @@ pub(super) struct Counts {
     pub(super) kept: u64,
 }
 
-/// A schedule under way.
+/// The state of a running schedule.
 pub(super) struct World {
     pub(super) rules: Rules,
     pub(super) shape: Shape,
@@ -161,9 +161,9 @@ pub(super) struct World {
     pub(super) voters: Voters,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Vec<Envelope>,
-    /// Messages that nobody counts on any more.
+    /// Messages that are delayed for a long time.
     late: Vec<Envelope>,
-    /// Whether the network loses and doubles.
+    /// Whether the network drops and duplicates messages.
     pub(super) faulty: bool,
     /// Every origin's log of the row's shard; replicas apply them in order, at their own pace.
     pub(super) logs: BTreeMap<Origin, Vec<Entry>>,
@@ -177,7 +177,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// An empty row. `None` never happens: the row's name is valid.
+    /// Creates a world with an empty row. Never returns `None`, because the row's name is valid.
     pub(super) fn new(shape: Shape, random: Random, rules: Rules, readable: bool) -> Option<World> {
         let count = shape.regions * shape.per_region;
         let region = |at: usize| RegionId((at / shape.per_region) as u8);
@@ -214,7 +214,7 @@ impl World {
         })
     }
 
-    /// A node that proposes, by number below [`PROPOSERS`].
+    /// Returns the node of a proposer, whose number must be below [`PROPOSERS`].
     pub(super) fn proposer(&self, number: usize) -> usize {
         number * self.shape.per_region
     }
@@ -226,7 +226,7 @@ impl World {
         Hlc(*clock)
     }
 
-    /// Puts a message on the network, which may lose or double it. A node reaches itself always.
+    /// Puts a message on the network, which may drop, duplicate or delay it. A node's messages to itself are reliable.
     pub(super) fn send(&mut self, envelope: Envelope) {
         if self.faulty && envelope.from != envelope.to {
             if self.random.chance(LOST_PERMILLE) {
@@ -259,7 +259,7 @@ impl World {
         }
     }
 
-    /// Sends a question to a node, of the asker's epoch.
+    /// Sends a request with the sender's epoch.
     pub(super) fn ask(&mut self, from: usize, to: usize, round: u64, body: Body) {
         let epoch = self.nodes[from].epoch;
         self.send(Envelope {
@@ -271,7 +271,7 @@ impl World {
         });
     }
 
-    /// Sends a question to every voter.
+    /// Sends a request to every voter.
     pub(super) fn ask_all(&mut self, from: usize, round: u64, body: &Body) {
         for to in 0..self.nodes.len() {
             self.ask(from, to, round, body.clone());
@@ -320,7 +320,7 @@ impl Node {
 }
 
 impl Body {
-    /// Whose conversation it belongs to, if not the sender's.
+    /// Returns the proposer that must receive the reply, if it is not the sender.
     pub(super) fn proposer(&self) -> Option<usize> {
         match self {
             Body::Delegate(Delegate { ballot, .. }, _)

@@ -42,17 +42,17 @@ pub const SHARDS: u16 = 4;
 pub struct Process {
     /// Its number.
     pub id: u64,
-    /// The node it asks.
+    /// The node that the client contacts.
     pub node: NodeId,
-    /// What its session has seen.
+    /// The session's causal context.
     pub context: Context,
     /// The newest server clock value it got in a reply.
     pub issued: Hlc,
-    /// The operation in flight: its number, the place of its record, what was asked.
+    /// The operation in flight.
     pub open: Option<Open>,
     /// An attempt whose outcome is unknown and that may be retried under its request id.
     pub retry: Option<Record>,
-    /// The node that was asked first for the newest request with an id.
+    /// The node that received the first attempt of the latest request with an ID.
     first_asked: NodeId,
     /// Whether a new node has since got the number `first_asked`.
     is_first_replaced: bool,
@@ -69,16 +69,16 @@ pub struct Open {
     pub number: u64,
     /// The record, still without outcome.
     pub record: Record,
-    /// What is asked of the core.
+    /// The requests to the core.
     pub asked: Asked,
 }
 
-/// What an operation asks of the core.
+/// The requests that an operation sends to the core.
 #[derive(Clone, Debug)]
 pub enum Asked {
     /// One request.
     One(Box<Request>),
-    /// Several.
+    /// Several requests, for a batch read or a scan.
     Several(Box<Several>),
 }
 
@@ -157,7 +157,7 @@ pub fn split_key(key: &str) -> (KeyspaceId, &str) {
     (KeyspaceId(place.unwrap_or(0) as u16), name)
 }
 
-/// What the process does next: what it intended, or what it has to repeat.
+/// Returns the client's next operation: either a retry, or a new operation from `intend`.
 pub fn next(
     random: &mut Random,
     process: &mut Process,
@@ -174,7 +174,7 @@ pub fn next(
     begin(process, &intent, now_ns)
 }
 
-/// A request id as histories name it.
+/// Formats a request ID as it appears in histories.
 #[must_use]
 pub fn id_text(id: RequestId) -> String {
     format!("{}-{}-{}", id.session, id.seq, id.issued.0)
@@ -212,7 +212,7 @@ fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record,
     Some((record, Asked::One(Box::new(request))))
 }
 
-/// A recorded operation as the core is asked; `None` when a part is out of its bounds.
+/// Converts a recorded operation to a core command. Returns `None` if an argument is invalid.
 fn command(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Command> {
     let (keyspace, name) = split_key(key);
     let row = |element: Option<&str>| row_in(shards, keyspace, name, element);
@@ -319,8 +319,8 @@ fn asked(level: history::Level) -> Level {
     }
 }
 
-/// The same operation again under the same request id, at whatever node the process asks now. At the node that was asked first
-/// every other one does not say that it is a retry.
+/// Builds a retry with the same request ID for the client's current node. At the original node, half of the retries are not marked
+/// as retries.
 fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Record, Request)> {
     let key = before.key.as_deref()?;
     let command = command(process.shards, before.op, key, before.value.as_ref())?;
@@ -356,7 +356,7 @@ fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Reco
     Some((record, request))
 }
 
-/// Fills in the outcome of an operation; the process learns what the reply carries.
+/// Records the outcome of an operation, and updates the client's session from the reply.
 pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, Refusal>) {
     let record = &mut open.record;
     match result {
@@ -364,7 +364,7 @@ pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, R
             record.status = Status::Ok;
             match (&record.session, record.level) {
                 (Some(_), Some(history::Level::Eventual)) => {
-                    // It sent no token, so what comes back is merged.
+                    // The request had no token, so merge the returned context.
                     process.context.join(&reply.context);
                     record.token_out = Some("kept".into());
                 }
@@ -399,7 +399,7 @@ pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, R
     }
 }
 
-/// Writes into a record who was asked and the receipt, as real runs record it.
+/// Records the contacted node and the receipt, in the same format as runs on real processes.
 pub fn served(record: &mut Record, node: NodeId, region: Option<RegionId>, reply: Option<&Reply>) {
     let node_name = |node: &NodeId| format!("n{}", node.0);
     let region_name = |region: &RegionId| format!("r{}", region.0);
@@ -431,7 +431,7 @@ pub fn served(record: &mut Record, node: NodeId, region: Option<RegionId>, reply
     }));
 }
 
-/// A recorded condition as it is asked; `None` for a version that is not hexadecimal.
+/// Converts a recorded condition for the core. Returns `None` if its version is not hexadecimal.
 fn wanted(expect: &Expect) -> Option<register::Expect> {
     Some(match expect {
         Expect::Absent => register::Expect::Absent,
@@ -440,19 +440,19 @@ fn wanted(expect: &Expect) -> Option<register::Expect> {
     })
 }
 
-/// A recorded version as it is asked for; `None` if it is not hexadecimal.
+/// Decodes a recorded version. Returns `None` if it is not hexadecimal.
 fn bytes_of(etag: &str) -> Option<Bytes> {
     let digits = |at: usize| u8::from_str_radix(etag.get(at..at + 2)?, 16).ok();
     let bytes = (0..etag.len()).step_by(2).map(digits);
     Some(bytes.collect::<Option<Vec<u8>>>()?.into())
 }
 
-/// What the read of this etag had seen.
+/// Decodes the set of siblings that the read with this etag had seen.
 fn seen(etag: &str) -> Option<Seen> {
     Seen::of_etag(&bytes_of(etag)?)
 }
 
-/// A version as histories have it; `None` for none.
+/// Formats a version for the history. Returns `None` for an empty version.
 pub(super) fn etag(bytes: &Bytes) -> Option<String> {
     let hex = |byte: &u8| format!("{byte:02x}");
     (!bytes.is_empty()).then(|| bytes.iter().map(hex).collect())
@@ -501,7 +501,7 @@ pub fn fill(record: &mut Record, answer: &Answer) {
     }
 }
 
-/// What the registers of a bundle hold: those that were asked for, or all.
+/// Returns the values of a bundle's requested registers, or of all registers if none were specified.
 fn bundled(record: &Record, found: &Found) -> Option<BTreeMap<String, Held>> {
     let bytes = match found {
         Found::Value(bytes) => Some(bytes),
@@ -519,7 +519,7 @@ fn bundled(record: &Record, found: &Found) -> Option<BTreeMap<String, Held>> {
     })
 }
 
-/// Asks for all elements of a set, or of a field that is one.
+/// Builds a scan of all elements of a set, or of a map field that is a set.
 fn elements(set: Row) -> Option<Command> {
     let from = set.as_bytes().clone();
     let to = match set.has_element() {
@@ -560,7 +560,7 @@ pub fn strong_reads(key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     strong_reads_in(SHARDS, key)
 }
 
-/// Reads that together show a key at level strong: as recorded and as asked. A set is asked element by element.
+/// Returns the strong reads that together cover a key, each in history form and as a request. A set needs one read per element.
 #[must_use]
 pub fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     let (keyspace, name) = split_key(key);
@@ -596,13 +596,13 @@ pub fn request(op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
     request_in(SHARDS, op, key, value)
 }
 
-/// The request of an operation that belongs to no session, below level strong.
+/// Builds an eventual request without a session.
 #[must_use]
 pub fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
     Some(plain(command(shards, op, key, value)?, Level::Eventual))
 }
 
-/// A request outside every session.
+/// Builds a request without a session.
 fn plain(command: Command, level: Level) -> Request {
     Request::new(command, level, std::time::Duration::ZERO)
 }

@@ -17,10 +17,10 @@ use hansa_consistency::version::{Origin, Seq};
 
 type Key = (Family, Bytes);
 
-/// Synced groups whose undoing is remembered, so that a tail can be lost.
+/// The number of synced groups that can still be undone by a lost tail.
 const TAIL_MAX: usize = 64;
 
-/// Records written so lately count as in use.
+/// The number of most recently written records that count as in use.
 const IN_USE_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Group {
 pub struct LostEntry {
     /// Its storage key, the same on every node.
     pub key: Bytes,
-    /// What stood there.
+    /// The entry's encoded contents.
     pub record: Bytes,
 }
 
@@ -43,13 +43,13 @@ pub struct LostEntry {
 #[derive(Debug, Default)]
 pub struct Disk {
     rows: BTreeMap<Key, Bytes>,
-    /// Log entries that the replica let go: nobody reads them any more, but what they did is in the rows.
+    /// Log entries that the replica has dropped. They are not read again, but their effects remain in the rows.
     dropped: BTreeMap<Bytes, Bytes>,
     groups: VecDeque<Group>,
     next: u64,
     /// The sequence file's content.
     sequence_file: u64,
-    /// Whether reads see the groups that are not synced yet.
+    /// Whether reads skip the groups that are not synced yet.
     pub hides_pending: bool,
     touched_pending: Cell<bool>,
     /// Records whose checksum no longer holds, until they are written again.
@@ -113,14 +113,14 @@ impl Disk {
         self.sequence_file = self.sequence_file.max(sequence);
     }
 
-    /// What the sequence file says.
+    /// Returns the value in the sequence file.
     #[must_use]
     pub fn sequence_file(&self) -> u64 {
         self.sequence_file
     }
 
-    /// The machine loses power: what was not synced is gone, and of what was, the last `tail` groups.
-    /// Returns the log entries that had been durable and are gone.
+    /// Emulates a power cut, which loses the unsynced groups and the last `tail` synced groups. Returns the durable log
+    /// entries that were lost.
     pub fn crash(&mut self, tail: usize) -> Vec<LostEntry> {
         let mut lost = Vec::new();
         let mut lost_synced = 0;
@@ -160,7 +160,7 @@ impl Disk {
         std::mem::take(self).into_entries().collect()
     }
 
-    /// All log entries, those that were let go included.
+    /// Returns all log entries, including dropped entries.
     fn into_entries(self) -> impl Iterator<Item = LostEntry> {
         let held = self.rows.into_iter();
         let held = held.filter(|((family, _), _)| *family == Family::Log);
@@ -169,7 +169,7 @@ impl Disk {
         all.map(|(key, record)| LostEntry { key, record })
     }
 
-    /// The replica never reads a log's entries up to this one again: they are gone at once.
+    /// Drops a log's entries up to `upto` immediately, because the replica never reads them again.
     pub fn drop_entries(&mut self, shard: ShardId, origin: Origin, upto: Seq) {
         let name = |seq| (Family::Log, layout::entry(shard, origin, seq));
         let range = self.rows.range(name(0)..=name(upto));
@@ -186,8 +186,8 @@ impl Disk {
         log.then(|| self.dropped.remove(&key.1)).flatten()
     }
 
-    /// The process ends and the machine goes on: of the groups not synced yet the oldest `handed_over` had reached
-    /// the system and are still there, those behind them are gone.
+    /// Emulates a process crash without a power cut. The oldest `handed_over` unsynced groups have reached the
+    /// operating system and survive, and the later groups are lost.
     pub fn end_process(&mut self, handed_over: usize) {
         let unsynced = self.groups.iter().filter(|group| !group.synced).count();
         for _ in handed_over..unsynced {
@@ -201,13 +201,13 @@ impl Disk {
         self.groups.iter().filter(|group| !group.synced).count()
     }
 
-    /// Everything that is visible is durable from now on: what a start finds.
+    /// Makes all visible data durable, as happens at startup.
     pub fn settle(&mut self) {
         self.sync(self.next);
     }
 
-    /// The machine loses power in the middle of a write: the oldest `written` of the groups not synced are there by
-    /// chance, the next one in part. A batch that is there in part is dropped by its checksum, and all behind it.
+    /// Emulates a power cut during a write. The oldest `written` unsynced groups survive, and the next group is torn. A
+    /// torn batch fails its checksum, so it is dropped along with all later batches.
     pub fn tear(&mut self, written: usize) {
         let upto = self.groups.iter().filter(|group| !group.synced);
         if let Some(last) = upto.take(written).last().map(|group| group.number) {
@@ -216,7 +216,7 @@ impl Disk {
         self.crash(0);
     }
 
-    /// Damages a record, of all the one at this place; `false` when there is none.
+    /// Damages the record at this index, modulo the number of records. Returns `false` if there are no records.
     pub fn damage(&mut self, place: u64) -> bool {
         let count = self.rows.len() as u64;
         let place = place.checked_rem(count).unwrap_or(0) as usize;
@@ -226,8 +226,8 @@ impl Disk {
         hit
     }
 
-    /// Damages, of the rows and ballot records written lately, the one at this place: one that is in use, else
-    /// nobody would meet it. `false` when there is none.
+    /// Damages one of the recently written rows and ballot records, selected by `place`. Damage to an unused record
+    /// would go unnoticed. Returns `false` if there is no such record.
     pub fn damage_in_use(&mut self, place: u64) -> bool {
         let lately = self.groups.iter().rev().flat_map(|group| &group.before);
         let in_use: BTreeSet<&Key> = lately
@@ -243,7 +243,7 @@ impl Disk {
         hit
     }
 
-    /// Of three rows one is gone and one is damaged, and nobody is told. Returns how many those are.
+    /// Silently deletes a third of the rows and damages another third. Returns the number of affected rows.
     pub fn harm_rows(&mut self, first: u64) -> usize {
         let rows = self.rows.keys().filter(|key| key.0 == Family::Data);
         let harmed: Vec<Key> = rows.cloned().collect();
@@ -269,13 +269,13 @@ impl Disk {
         records.collect()
     }
 
-    /// Whether a pass over all records finds a damaged one.
+    /// Returns whether any record is damaged.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         !self.damaged.is_empty()
     }
 
-    /// A copy of what is durable.
+    /// Returns a copy of the durable contents.
     #[must_use]
     pub fn copy(&self) -> Copy {
         let mut rows = self.rows.clone();
@@ -294,7 +294,7 @@ impl Disk {
         }
     }
 
-    /// An earlier copy is put back. Returns the log entries that had been durable and are gone.
+    /// Restores an earlier copy. Returns the durable log entries that were lost.
     pub fn restore(&mut self, copy: &Copy) -> Vec<LostEntry> {
         self.crash(0);
         let before = std::mem::take(self).into_entries();
@@ -304,11 +304,11 @@ impl Disk {
         before.filter(|entry| !self.holds(entry, false)).collect()
     }
 
-    /// Whether this very log entry is held: visible now, and durable too when `durably`.
+    /// Returns whether the disk has this exact log entry. If `durably` is set, the entry must also be synced.
     #[must_use]
     pub fn holds(&self, entry: &LostEntry, durably: bool) -> bool {
         let key = (Family::Log, entry.key.clone());
-        // Another entry may stand under the same name: a name that nobody else knew is given again.
+        // A different entry may have the same key, because a position that no other node saw can be reused.
         let held = match self.pending(&key).filter(|_| durably) {
             Some(durable) => durable,
             None => self.rows.get(&key),
@@ -341,7 +341,7 @@ impl Disk {
         self.pending(&key).unwrap_or_else(|| self.rows.get(&key))
     }
 
-    /// The durable value of a key that an unsynced group wrote: `Some(old)`, else `None`.
+    /// Returns `Some` with a key's durable value if an unsynced group wrote the key, and otherwise `None`.
     fn pending(&self, key: &Key) -> Option<Option<&Bytes>> {
         let mut unsynced = self.groups.iter().rev().take_while(|group| !group.synced);
         let mut oldest = None;
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_undoes_what_was_not_synced_and_a_lost_tail_more() {
+    fn crash_undoes_unsynced_groups_and_a_lost_tail_also_synced_groups() {
         let mut disk = Disk::default();
         let first = disk.write(&[put("a", "1")]);
         disk.sync(first);
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_whole_groups_and_an_ended_process_what_it_had_handed_over() {
+    fn torn_write_keeps_whole_groups_and_process_crash_keeps_submitted_groups() {
         let mut disk = Disk::default();
         for (key, value) in [("a", "1"), ("b", "1"), ("c", "1")] {
             disk.write(&[put(key, value)]);
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_told_until_it_is_written_again() {
+    fn damaged_record_is_reported_until_it_is_rewritten() {
         let mut disk = Disk::default();
         assert!(!disk.damage(7));
         disk.write(&[put("a", "1")]);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_copy_holds_what_was_durable_and_loses_what_came_later() {
+    fn restoring_a_copy_keeps_only_its_durable_data() {
         let mut disk = Disk::default();
         let log = |key: &'static str, value: &'static str| Write {
             family: Family::Log,

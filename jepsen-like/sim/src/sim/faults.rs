@@ -27,42 +27,42 @@ use hansa_jepsen_check::nemesis::{
 use super::node::Node;
 use super::world::{CLIENT_US, Todo, World};
 
-/// When the plan begins, microseconds of the run: the nodes are up then.
+/// The start time of a plan, in microseconds of run time. All nodes are up by then.
 pub const PLAN_BEGINS_US: u64 = 1_000_000;
-/// Messages that wait in a black hole for its end, per direction: about what a socket's buffer holds.
+/// The maximum number of messages that a black hole holds per direction, similar to a socket buffer.
 const HELD_MAX: usize = 64;
-/// How soon and how late a half-open connection is noticed, microseconds.
+/// The shortest and longest time to detect a half-open connection, in microseconds.
 const NOTICED_US: (u64, u64) = (1_000_000, 3_000_000);
-/// What one step takes on a whole processor, microseconds; only counted on less than a whole one.
+/// The duration of one step at full CPU speed, in microseconds. It applies only to throttled nodes.
 const STEP_US: u64 = 100;
-/// How late after it was planned a bit at rest flips, microseconds. Everything heals later than that.
+/// The maximum delay of a planned bit flip, in microseconds. It is shorter than the time until all faults heal.
 const ROT_US_MAX: u64 = 3_900_000;
-/// How long after a full disk has space again its node is back, microseconds.
+/// The time from freeing space on a full disk until its node restarts, in microseconds.
 const SPACE_NOTICED_US: u64 = 1_000_000;
-/// Synced groups that a disk loses with its tail, at most.
+/// The maximum number of synced groups in a lost tail.
 const TAIL_GROUPS_MAX: u64 = 12;
 
 fn not_here(why: &str) -> Result<(), Refused> {
     Err(Refused::NotHere(format!("{why}; real processes try it")))
 }
 
-/// The plan and what came of it.
+/// The fault plan and the state of its execution.
 #[derive(Debug)]
 pub struct Faults {
     planned: Vec<Planned>,
     situation: Situation,
-    /// Kinds of which something was not carried out, and why.
+    /// The kinds of fault that had an unsupported action, with the reasons.
     pub refused: BTreeMap<Nemesis, String>,
-    /// What waits in black holes.
+    /// The messages that black holes are holding, by direction.
     held: BTreeMap<(NodeId, NodeId), Vec<Envelope>>,
-    /// What waits until paused nodes go on, in order.
+    /// The events that wait for each paused node to resume, in order.
     postponed: BTreeMap<NodeId, Vec<Todo>>,
     /// Whether any node was ever paused or slowed down.
     hinders: bool,
 }
 
 impl Faults {
-    /// Nothing planned.
+    /// Returns the state for a run without a plan.
     #[must_use]
     pub fn none(layout: Layout) -> Faults {
         Faults {
@@ -75,7 +75,7 @@ impl Faults {
         }
     }
 
-    /// A message waits in a black hole, if there is room.
+    /// Holds a message in a black hole, unless its buffer is full.
     pub fn hold(&mut self, direction: (NodeId, NodeId), envelope: Envelope) {
         let held = self.held.entry(direction).or_default();
         if held.len() < HELD_MAX {
@@ -84,7 +84,7 @@ impl Faults {
     }
 }
 
-/// The refusal of a request by a node whose disk failed.
+/// Returns the error with which a node rejects requests after a disk failure.
 pub fn stranded(applied: Applied) -> Refusal {
     let message = "this node's disk failed or is full: ask another node";
     Refusal {
@@ -94,7 +94,7 @@ pub fn stranded(applied: Applied) -> Refusal {
 }
 
 impl World {
-    /// Plans what a plan says. To be called before anything happened.
+    /// Schedules the actions of a plan. Call this before the run starts.
     pub fn follow(&mut self, planned: &[Planned]) {
         self.faults.planned = planned.to_vec();
         for (place, it) in planned.iter().enumerate() {
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Carries out what stands at a place of the plan.
+    /// Executes the planned action with this index.
     pub(super) fn carry_out(&mut self, place: usize) {
         let Some(planned) = self.faults.planned.get(place).copied() else {
             return;
@@ -165,7 +165,7 @@ impl World {
                 let node = self.at(node)?;
                 self.change_data(node, data);
             }
-            // In virtual time the plan's pause before it is enough.
+            // In virtual time, the plan's pause before this action is long enough.
             Action::AwaitVote(_) => {}
             Action::Program(..) => return not_here("the simulator's nodes write no formats"),
             Action::RenewCerts => return not_here("the simulator has no connections"),
@@ -177,7 +177,7 @@ impl World {
         Ok(())
     }
 
-    /// The node at a place of the layout, which is its number.
+    /// Converts a node's index in the layout to its ID, which has the same number.
     fn at(&self, node: NodeIndex) -> Result<NodeId, Refused> {
         let id = u16::try_from(node).ok().map(NodeId);
         let found = id.filter(|it| self.nodes.contains_key(it));
@@ -199,12 +199,12 @@ impl World {
     fn bend(&mut self, from: NodeId, to: NodeId, wire: Wire) {
         let before = self.network.wire(from, to);
         if before == Wire::HalfOpen {
-            // It stays so until somebody notices, whatever the network does meanwhile.
+            // The connection stays half-open until it is detected, regardless of later changes.
             return;
         }
         self.network.set_wire(from, to, wire);
         match wire {
-            // A new connection is tried until it is let through.
+            // The nodes keep trying to reconnect until the wire permits it.
             Wire::Reset => self.drop_link(from, to),
             Wire::HalfOpen => {
                 let noticed = self.random.between(NOTICED_US.0, NOTICED_US.1);
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// A half-open connection is noticed: it breaks and is made anew.
+    /// Handles the detection of a half-open connection by closing and reopening it.
     pub(super) fn notice(&mut self, from: NodeId, to: NodeId) {
         if self.network.wire(from, to) == Wire::HalfOpen {
             self.network.set_wire(from, to, Wire::Open);
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// What is due at a node that stands still or has no processor for it waits; everything else is given back.
+    /// Postpones an event if its node is paused or its throttled CPU is busy. Otherwise returns the event.
     pub(super) fn unhindered(&mut self, todo: Todo) -> Option<Todo> {
         if !self.faults.hinders {
             return Some(todo);
@@ -282,7 +282,7 @@ impl World {
             }
             return Some(todo);
         }
-        // A wake is only due at its own moment: later it is another thing.
+        // A `Wake` is valid only at its exact time, so a postponed one becomes a `Tick`.
         let todo = match todo {
             Todo::Wake(_, life) if node.wake_us == Some(now) => Todo::Tick(id, life),
             Todo::Wake(..) => return None,
@@ -297,7 +297,7 @@ impl World {
 
     // --- disks
 
-    /// The disk failed at a sync: the replica is thrown away, and who waits for it is told.
+    /// Handles a failed sync by discarding the replica and failing its pending requests.
     pub(super) fn strand(&mut self, id: NodeId) {
         self.with(id, Node::strand);
         self.faults.postponed.remove(&id);
@@ -317,7 +317,7 @@ impl World {
         };
         let was_full = node.disk_fault == Disk::Full;
         node.disk_fault = disk;
-        // A full disk is tried again and again; one that failed is not trusted any more.
+        // A node retries a full disk, but does not trust a failed disk again.
         if was_full && disk == Disk::Healthy && node.stranded {
             self.after(SPACE_NOTICED_US, Todo::Restart(id));
         }
@@ -336,7 +336,7 @@ impl World {
                 node.disk.tear((place % (unsynced + 1)) as usize);
                 Vec::new()
             }
-            // Groups are what is synced there, whatever their time.
+            // The simulator measures a lost tail in groups instead of time.
             Data::LoseTail(_) => {
                 let tail = 1 + (place % TAIL_GROUPS_MAX) as usize;
                 node.crash(super::node::Damage::Tail(tail))
@@ -363,7 +363,7 @@ impl World {
 
     // --- the end
 
-    /// Opens every wire, and ends every fault of the plan; nodes that are down are started by whoever calls.
+    /// Opens every wire and ends all planned faults. The caller must restart the nodes that are down.
     pub(super) fn end_faults(&mut self) {
         self.open_wires();
         if self.faults.planned.is_empty() {
@@ -379,7 +379,7 @@ impl World {
                 node.set_clock(Clock::True, now_us);
             });
             if self.node(id).is_some_and(|node| node.disk.is_damaged()) {
-                // As the refusals of such a node say: it is rebuilt from its peers.
+                // Stop the node so that it is rebuilt from its peers, as its error messages advise.
                 self.end_process(id, usize::MAX);
             }
         }

@@ -15,7 +15,7 @@ use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
 use hansa_jepsen_check::history::Record;
 
-/// What clients were told about one register.
+/// The replies that clients received for one register.
 #[derive(Debug, Default)]
 struct Register {
     /// The times at which the highest returned number rose, with the new number.

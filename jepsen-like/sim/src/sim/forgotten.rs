@@ -17,10 +17,10 @@ use hansa_jepsen_check::history::{History, Record, Status};
 
 use super::client::is_written_by;
 
-/// The hexadecimal digits with which a register's version begins: its strong version.
+/// The number of leading hexadecimal digits in a register's version that hold its strong version.
 const STRONG_DIGITS: usize = 8;
 
-/// The registers that a step forgets, with their strong versions. `disk` has not seen the step's writes yet.
+/// Returns the registers whose tombstones a step collects, with their strong versions. `disk` must not include the step's writes yet.
 pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
     if !effects
         .iter()
@@ -41,7 +41,7 @@ pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
     deletions.filter_map(register).collect()
 }
 
-/// Gives a version another name, wherever a history shows it.
+/// Replaces a version everywhere in a history.
 pub fn replace_version(history: &mut History, was: &str, is: &str) {
     for record in &mut history.records {
         let text = serde_json::to_string(record).unwrap_or_default();
@@ -53,7 +53,8 @@ pub fn replace_version(history: &mut History, was: &str, is: &str) {
     }
 }
 
-/// The version of a write. Where its outcome is unknown, later reads may show it: with its value, under a version that no answered write has.
+/// Returns the versions of a write. If its outcome is unknown, these are the versions of later reads that returned its value, unless an
+/// acknowledged write has the same version.
 fn versions_of<'a>(write: &'a Record, history: &'a History) -> impl Iterator<Item = &'a String> {
     let is_unknown = write.status == Status::Info && write.etag.is_none();
     let records = if is_unknown {
@@ -76,19 +77,19 @@ fn versions_of<'a>(write: &'a Record, history: &'a History) -> impl Iterator<Ite
         .chain(shown.filter(move |it| !is_answered(it)))
 }
 
-/// When each row was forgotten by some replica, nanoseconds of the run, and with which strong version.
+/// For each row, the times at which a replica collected its tombstone, in nanoseconds of run time, and the strong versions.
 #[derive(Debug, Default)]
 pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
 
 impl Forgotten {
-    /// A replica has forgotten these.
+    /// Records that a replica has collected the tombstones of these rows.
     pub fn note(&mut self, at_ns: u64, rows: Vec<(Row, u32)>) {
         for (row, version) in rows.into_iter().filter(|(_, version)| *version > 0) {
             self.0.entry(row).or_default().push((at_ns, version));
         }
     }
 
-    /// Renumbers the writes that began anew, wherever the history shows their versions.
+    /// Renumbers, throughout the history, the writes whose strong version restarted at 0.
     pub fn renumber(&self, history: &mut History) {
         let writes = history.records.iter();
         let writes = writes.filter(|it| it.op.is_write() && !self.0.is_empty());
@@ -99,7 +100,7 @@ impl Forgotten {
         }
     }
 
-    /// The highest strong version with which a row was forgotten by then; 0 for none.
+    /// Returns the highest strong version of a row's tombstones that were collected by `by_ns`, or 0 if there is none.
     #[must_use]
     pub fn version(&self, row: &Row, by_ns: u64) -> u32 {
         let before = self
@@ -111,13 +112,13 @@ impl Forgotten {
         before.map(|(_, version)| *version).max().unwrap_or(0)
     }
 
-    /// The version of such a write, and the one that it is given.
+    /// Returns the old and the new version of a write that must be renumbered.
     fn renumbered(&self, (write, etag): (&Record, &String)) -> Option<(String, String)> {
         let is_written = is_written_by(write);
         let rows = self.0.keys().filter(|it| is_written(it));
         let version = rows.map(|it| self.version(it, write.invoke_ns)).max()?;
         let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
-        // Behind the clock value stands 1 for a write below level strong.
+        // The byte after the clock value is 1 for a non-strong write.
         let is_eventual = rest.get(16..18) == Some("01");
         (is_eventual && u32::from_str_radix(own, 16).ok()? < version)
             .then(|| (etag.clone(), format!("{version:08x}{rest}")))

@@ -25,28 +25,28 @@ use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
 use hansa_consistency::version::{Ballot, Origin, Seq};
 
-/// What was seen of one ballot. A vote may be durable before its proposal is seen.
+/// The observed value and votes of one ballot. A vote may become durable before its proposal is observed.
 #[derive(Debug, Default)]
 struct Proposal {
     value: Option<(u128, Bytes)>,
     votes: Tally,
 }
 
-/// The watcher.
+/// The checker of the invariants.
 #[derive(Debug, Default)]
 pub struct Invariants {
     proposals: BTreeMap<(Row, Ballot), Proposal>,
     /// Per row, the etags of chosen values.
     chosen: BTreeMap<Row, BTreeSet<Bytes>>,
-    /// By their versions.
+    /// The chosen configurations, by version.
     configurations: BTreeMap<u64, Arc<Configuration>>,
-    /// The topologies before the newest: what a quorum of one of them has accepted may be chosen, too.
+    /// The earlier topologies. A value that a quorum of any of them accepted may also be chosen.
     earlier: Vec<Arc<Topology>>,
     violations: Vec<String>,
 }
 
 impl Invariants {
-    /// Watches a message that leaves a node (durable by now), whose hybrid clock may show `clock_ms_max` at most.
+    /// Checks a message that leaves a node. Its hybrid clock must not exceed `clock_ms_max`.
     pub fn sent(&mut self, topology: &Topology, envelope: &Envelope, clock_ms_max: u64) {
         let ahead_ms = envelope.hlc.ms().saturating_sub(clock_ms_max);
         if ahead_ms > 0 {
@@ -90,7 +90,7 @@ impl Invariants {
         }
     }
 
-    /// Shards lay like this until now.
+    /// Records a topology that was in effect until now.
     pub fn placed(&mut self, topology: &Arc<Topology>) {
         if self.earlier.last() != Some(topology) {
             self.earlier.push(topology.clone());
@@ -111,7 +111,8 @@ impl Invariants {
         }
     }
 
-    /// Watches what a node tells of its own logs, of whose starts so many ended before peers had answered.
+    /// Checks the logs that a node reports as its own. `unanswered` counts its startups that ended before its peers
+    /// replied.
     pub fn stated(&mut self, by: NodeId, logs: &[(ShardId, Origin, Seq)], unanswered: usize) {
         let mut of_shard: BTreeMap<ShardId, BTreeSet<Origin>> = BTreeMap::new();
         let is_own_log = |it: &&(_, Origin, _)| it.1.node == by && it.1.incarnation != 0;
@@ -127,12 +128,12 @@ impl Invariants {
         }
     }
 
-    /// Watches an acceptor's record that is durable now.
+    /// Records an acceptor's vote that has become durable.
     pub fn accepted(&mut self, topology: &Topology, by: NodeId, row: &Row, vote: &Accepted) {
         let ballot = vote.ballot;
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
         proposal.votes.count(by);
-        // A shard's only voter asks nobody to accept it.
+        // A shard's only voter sends no accept request, so its proposal was not observed.
         if proposal.value.is_none() {
             self.proposed(row, ballot, &vote.value);
         }
@@ -157,7 +158,7 @@ impl Invariants {
         all.any(|it| votes.reached(&it.voters(shard)))
     }
 
-    /// Watches the replicas by which a strong operation says that it was decided.
+    /// Checks that the replicas in a strong operation's receipt form a quorum.
     pub fn decided(&mut self, topology: &Topology, row: &Row, by: &[NodeId]) {
         if !self.is_quorum(topology, row.shard(), &by.iter().copied().collect()) {
             self.violations.push(format!(
@@ -166,9 +167,9 @@ impl Invariants {
         }
     }
 
-    /// Watches the version an eventual or session read of a register showed.
+    /// Checks the version that an eventual or session read of a register returned.
     pub fn shown(&mut self, row: &Row, etag: &Bytes) {
-        // Byte 12 of a register's etag tells a strong write (0) from an eventual one (1).
+        // Byte 12 of a register's etag is 0 for a strong write and 1 for an eventual write.
         let strong = etag.len() > 12 && etag[12] == 0;
         if strong
             && !self
@@ -182,7 +183,7 @@ impl Invariants {
         }
     }
 
-    /// What was violated, in order.
+    /// Returns the violations in order.
     #[must_use]
     pub fn violations(&self) -> &[String] {
         &self.violations

@@ -25,29 +25,29 @@ use hansa_jepsen_check::history::History;
 use super::forgotten::{Forgotten, replace_version};
 use super::loss::Losses;
 
-/// One write of a register that was handed in.
+/// A register write that was submitted for merging.
 #[derive(Debug)]
 struct RegisterWrite {
     /// `None` for a deletion.
     value: Option<Bytes>,
-    /// Its version then.
+    /// The write's version when it was submitted.
     first: Stamp,
-    /// Those that it got since, each with when, nanoseconds of the run.
+    /// The versions that it received later, each with its time in nanoseconds of run time.
     later: Vec<(Stamp, u64)>,
 }
 
-/// The watcher of late writes.
+/// The tracker of late writes.
 #[derive(Debug, Default)]
 pub struct Late {
-    /// The entries that were put aside, and that no other region had.
+    /// The log entries that were set aside and that no other region had.
     pub entries: Losses,
-    /// When each node had merged in all that it had, nanoseconds of the run.
+    /// When each node finished merging its late rows, in nanoseconds of run time.
     merged: Vec<(NodeId, u64)>,
     registers: BTreeMap<Row, Vec<RegisterWrite>>,
 }
 
 impl Late {
-    /// A row of an outdated store is handed in.
+    /// Records that a row of an outdated store was submitted for merging.
     pub fn handed_in(&mut self, row: &Row, state: &State) {
         let Some(stamp) = state.stamp() else { return };
         let writes = self.registers.entry(row.clone()).or_default();
@@ -63,22 +63,22 @@ impl Late {
         }
     }
 
-    /// A node has nothing left to merge in.
+    /// Records that a node has finished merging.
     pub fn merged(&mut self, node: NodeId, at_ns: u64) {
         self.merged.push((node, at_ns));
     }
 
-    /// A node has logged these entries: some may give a write another version.
+    /// Records new log entries, which may assign a new version to a submitted write.
     pub fn logged(&mut self, at_ns: u64, writes: &[Write]) {
         let writes = writes.iter().filter(|_| !self.registers.is_empty());
         let entries = writes.filter_map(|it| Entry::from_record(it.value.as_ref()?).ok());
         for entry in entries.collect::<Vec<_>>() {
-            // A client's write has the clock value of its entry.
+            // A client's write has the same clock value as its entry, unlike a merged write.
             let is_merged = |it: &&Change| {
                 it.chosen == Ballot::ZERO && it.state.stamp().is_some_and(|it| it.hlc != entry.hlc)
             };
             for change in entry.changes.iter().filter(is_merged) {
-                // No value is put twice. Of deletions it is the last one that is not above.
+                // Values are unique, so they identify a put. For a deletion, match the latest one that is not newer.
                 let hlc = change.state.stamp().map(|it| it.hlc);
                 let named = self.registers.get_mut(&change.row).into_iter().flatten();
                 let named = named.filter(|it| {
@@ -95,10 +95,11 @@ impl Late {
         }
     }
 
-    /// Takes out of a history what is not promised. `losses` knows what replies said.
+    /// Removes from a history the claims that an eviction voids. `losses` provides the contexts of the replies.
     pub fn excuse(&self, losses: &Losses, forgotten: &Forgotten, history: &mut History) {
         self.entries.excuse_absence(losses, &self.merged, history);
-        // By the first version, which the rows of an atomic write share: the one that all are given, and the others.
+        // Maps an original version, which the rows of an atomic write share, to its replacement and all versions to
+        // replace.
         let mut versions: BTreeMap<Stamp, (Stamp, Vec<Stamp>)> = BTreeMap::new();
         for (row, writes) in &self.registers {
             for RegisterWrite { first, later, .. } in writes {

@@ -13,13 +13,13 @@ use hansa_jepsen_check::workload::keyspaces::holds;
 use super::world::{PATIENCE_US, World, too_many_lost};
 use super::{client, shares, unrecoverable};
 
-/// Number of the first process that reads at the end; each read is a process of its own.
+/// The first process number for the final reads. Each read uses its own process.
 const FIRST_PROCESS: u64 = 3_000_000;
-/// How long one wait for answers lasts, microseconds.
+/// The interval at which to poll for replies, in microseconds.
 const WAIT_US: u64 = 100_000;
 
-/// Reads every key at level strong in every region that votes, one region after the other. The reads go into
-/// the history, so that the checkers judge them too. Returns what was violated.
+/// Reads every key at level strong in each voting region in turn, and returns the violations. The reads are added to the history, so the
+/// checkers also verify them.
 pub fn demand(world: &mut World) -> Vec<String> {
     let mut violations = standings(world);
     violations.extend(unrecoverable::check(world));
@@ -35,7 +35,7 @@ pub fn demand(world: &mut World) -> Vec<String> {
         let before = world.history.records.len();
         let here = format!("r{}", region.0);
         let finals = finals.iter().filter(|r| r.region.as_ref() == Some(&here));
-        // Several replicas of a region show the same, which convergence judges: the first will do.
+        // Use the first replica's result. The convergence check verifies that the region's other replicas agree.
         let mut keys: Vec<&Record> = Vec::new();
         for last in finals {
             if keys.iter().all(|known| known.key != last.key) {
@@ -70,7 +70,7 @@ pub fn demand(world: &mut World) -> Vec<String> {
     violations
 }
 
-/// Lets everything that was asked be answered, for as long as a client waits.
+/// Waits for the replies to all pending requests, up to the client timeout.
 fn wait(world: &mut World) {
     let deadline = world.now_us + PATIENCE_US;
     while world.now_us < deadline && world.reads_at_end() > 0 {
@@ -79,7 +79,8 @@ fn wait(world: &mut World) {
     world.give_up_reads_at_end();
 }
 
-/// Waits until the shares are spread, then takes all that is left of each quota, here of one and there of another. What nodes hold that never vote again nobody gets.
+/// Waits until the shares are spread, and then withdraws the remainder of each quota, using the nodes in turn. Does nothing if a node does
+/// not vote, because its shares are unavailable.
 fn take_what_is_left(world: &mut World, finals: &[Record], mut process: u64) -> Vec<String> {
     let statuses = world.statuses();
     if statuses.iter().any(|it| it.standing != Standing::Voting) {
@@ -114,7 +115,7 @@ fn take_what_is_left(world: &mut World, finals: &[Record], mut process: u64) -> 
         .collect()
 }
 
-/// Nodes that do not vote although they lost nothing, or not so much that they may never vote again.
+/// Reports the nodes that do not vote, unless too many nodes lost data for them to vote again.
 fn standings(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for status in world.statuses() {
@@ -129,7 +130,7 @@ fn standings(world: &World) -> Vec<String> {
     violations
 }
 
-/// A node that votes in each region in which a majority of the replicas does.
+/// Returns one voting node for each region in which a majority of the replicas vote.
 fn readers(world: &World) -> Vec<(RegionId, NodeId)> {
     let statuses = world.statuses();
     let voting = |node: &NodeId| {
@@ -145,7 +146,7 @@ fn readers(world: &World) -> Vec<(RegionId, NodeId)> {
     readers
 }
 
-/// What is wrong with a strong read, given the region's final read of the key.
+/// Describes a strong read that failed or differs from the region's final read of the key.
 fn fault(read: &Record, last: &Record) -> Option<String> {
     if read.status != Status::Ok {
         let error = read.error.as_deref().unwrap_or("no reason");

@@ -41,7 +41,7 @@ struct Lost {
     request: Option<RequestId>,
     /// Its eventual and session writes.
     changes: Vec<Change>,
-    /// When it was lost, nanoseconds of the run.
+    /// When the entry was lost, in nanoseconds of run time.
     at_ns: u64,
     detection: Detection,
 }
@@ -56,23 +56,24 @@ enum Detection {
     Missed,
 }
 
-/// The watcher of losses.
+/// The tracker of lost log entries.
 #[derive(Debug, Default)]
 pub struct Losses {
     lost: Vec<Lost>,
     /// The nodes with a loss whose detection is pending.
     starting: BTreeSet<NodeId>,
-    /// What the reply to each line of the history said that its session has seen.
+    /// The session context in the reply to each history line.
     told: BTreeMap<usize, Context>,
 }
 
 impl Losses {
-    /// Notes what the reply to a line of the history said.
+    /// Records the session context in the reply to a history line.
     pub fn told(&mut self, line: usize, context: Context) {
         self.told.insert(line, context);
     }
 
-    /// A node lost entries of a disk, at a moment in nanoseconds. Only the copy of a node that `keeps` the shard counts.
+    /// Records that a node's disk lost entries at `at_ns`. Another node's copy of an entry counts only if that node `keeps`
+    /// the shard.
     pub fn struck(
         &mut self,
         (nodes, keeps): (&BTreeMap<NodeId, Node>, impl Fn(NodeId, ShardId) -> bool),
@@ -129,7 +130,7 @@ impl Losses {
         }
     }
 
-    /// Takes back the acknowledgement of what was lost.
+    /// Marks the lost writes as having an unknown outcome, and removes the reads that may have shown them from their sessions.
     pub fn forgive(&self, nodes: &BTreeMap<NodeId, Node>, history: &mut History) {
         let held = |lost: &&Lost| nodes.values().any(|n| n.disk.holds(&lost.stored, false));
         for lost in self.lost.iter().filter(|lost| !held(lost)) {
@@ -149,14 +150,15 @@ impl Losses {
         }
     }
 
-    /// Whether an entry is among them.
+    /// Returns whether this entry was lost.
     #[must_use]
     pub fn has(&self, shard: ShardId, dot: Dot) -> bool {
         let key = layout::entry(shard, dot.origin, dot.seq);
         self.lost.iter().any(|it| it.stored.key == key)
     }
 
-    /// For entries that were only away, until their node had `merged` them in: see [`late_writes`](super::late_writes).
+    /// Adjusts a history for entries that were missing only until their node had `merged` them. See
+    /// [`late_writes`](super::late_writes).
     pub fn excuse_absence(
         &self,
         replies: &Losses,
@@ -207,7 +209,7 @@ impl Lost {
         self.changes.iter().filter_map(|it| key_of(&it.row))
     }
 
-    /// Whether the entry is what made an acknowledged write, given the clock its reply named.
+    /// Returns whether the entry belongs to an acknowledged write, given the clock value in the write's reply.
     fn made_by(&self, record: &Record, named: Option<Hlc>) -> bool {
         let requested = self.request.map(client::id_text);
         let same = named == Some(self.hlc)

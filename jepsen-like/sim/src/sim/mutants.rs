@@ -12,38 +12,38 @@ use super::profile::{Profile, Shape};
 use super::scenario::Scenario;
 use super::{Run, run_focused, run_scenario};
 
-/// A broken rule to look for in simulated runs.
+/// A mutant to detect in simulated runs.
 #[derive(Clone)]
 pub struct Candidate {
     /// Its name in reports.
     pub name: String,
-    /// The rules without it.
+    /// The rules with the mutant enabled.
     pub rules: Rules,
     shape: Option<Shape>,
     focus: Option<Focus>,
-    /// What the rule needs beside the shape to matter; nothing of it is broken.
+    /// Adjusts the profile so that the mutant matters. This does not introduce a bug.
     setting: fn(&mut Profile),
-    /// What is broken below the core.
+    /// Introduces a bug below the core.
     disk: fn(&mut Profile),
-    /// What a seed stands for where no drawn run has what the rule is about.
+    /// Builds a scenario for a seed, if random runs never reach the mutant's situation.
     scenario: Option<fn(u64) -> Scenario>,
 }
 
-/// How a broken rule was caught.
+/// How a mutant was detected.
 #[derive(Debug)]
 pub struct Caught {
-    /// Runs it took.
+    /// The number of runs until detection.
     pub after: u64,
     /// The seed that showed it.
     pub seed: u64,
-    /// Which checker.
+    /// The checker that detected it.
     pub by: String,
-    /// Everything else that the same run violated.
+    /// The other properties that the same run violated.
     pub also: Vec<String>,
 }
 
 impl Candidate {
-    /// The candidate of a rule of the core.
+    /// Returns the candidate for a mutant of the core.
     #[must_use]
     pub fn of(mutant: Mutant) -> Candidate {
         Candidate {
@@ -58,14 +58,14 @@ impl Candidate {
             },
             setting: setting_for(mutant),
             scenario: match mutant {
-                // Only who started alone by a wrong clock says anything from the future.
+                // Only a node that starts in isolation with a wrong clock sends timestamps from the future.
                 Mutant::FarClockAccepted => Some(|seed| Scenario::clock_off(seed, 3_000)),
                 _ => None,
             },
         }
     }
 
-    /// The disk whose sync does nothing.
+    /// Returns the candidate for a disk that ignores syncs.
     #[must_use]
     pub fn lying_sync() -> Candidate {
         Candidate {
@@ -79,15 +79,15 @@ impl Candidate {
         }
     }
 
-    /// All of them: the core's rules and the disk whose sync does nothing.
+    /// Returns all candidates: the core's mutants, and the disk that ignores syncs.
     #[must_use]
     pub fn all() -> Vec<Candidate> {
         let rules = Mutant::ALL.into_iter().map(Candidate::of);
         rules.chain([Candidate::lying_sync()]).collect()
     }
 
-    /// Whether simulated runs are not asked: what the rule guards against takes several faults in one order, and scripts
-    /// of the core bring them about (`consistency/tests/integration/scripts.rs`).
+    /// Returns whether the simulator skips this mutant. Such a mutant needs a specific sequence of faults, which the
+    /// core's scripts provide (`consistency/tests/integration/scripts.rs`).
     #[must_use]
     pub fn is_scripted(&self) -> bool {
         let rule = Mutant::ALL.iter().find(|it| format!("{it:?}") == self.name);
@@ -101,13 +101,13 @@ impl Candidate {
         Candidate { focus, ..self }
     }
 
-    /// One run with the rule broken, in the shape in which it matters (or the given one).
+    /// Runs one seed with the mutant, in the given shape or else in the shape that exposes the mutant.
     #[must_use]
     pub fn run(&self, seed: u64, shape: Option<Shape>) -> Run {
         self.run_under(self.rules, seed, shape, self.disk)
     }
 
-    /// One run under the given rules and disks, in the shape and setting in which this one matters.
+    /// Runs one seed with the given rules and disk behavior, in this candidate's shape and setting.
     fn run_under(
         &self,
         rules: Rules,
@@ -125,15 +125,15 @@ impl Candidate {
         })
     }
 
-    /// A planned run with the rule broken.
+    /// Runs a scenario with the mutant.
     #[must_use]
     pub fn run_scenario(&self, scenario: &Scenario) -> Run {
         run_scenario(scenario, self.rules, self.disk)
     }
 
-    /// Runs seeds until a checker catches it; `None` when the budget is used up.
+    /// Runs seeds until a checker detects the mutant. Returns `None` if the budget is exhausted.
     ///
-    /// A catch counts only if the same seed in the same shape and setting is clean with all rules in force.
+    /// A detection counts only if the same seed, shape and setting pass without the mutant.
     #[must_use]
     pub fn catch(&self, budget: u64) -> Option<Caught> {
         let broken = self.clone();
@@ -166,15 +166,15 @@ const MOSTLY_EVENTUAL: Mix = Mix {
     session: 50,
 };
 
-/// What a rule needs beside the shape of run to matter.
+/// Returns the profile adjustments that a mutant needs in addition to its shape.
 fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
     match mutant {
-        // What a disk lost was in nobody else's hands.
+        // A disk must lose writes that no other node has.
         Mutant::RegionsAssumed => |profile| {
             profile.restart_us = 300_000;
             profile.mix = MOSTLY_EVENTUAL;
         },
-        // The lost end of the log is written again before the peers that have it have answered.
+        // The node must overwrite the lost end of its log before the peers that have it reply.
         Mutant::LogResumedInDoubt => |profile| {
             profile.replicas = 1;
             profile.restart_us = 60_000;
@@ -203,20 +203,20 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
         Mutant::PutReplacesUnread | Mutant::ReplacesUnread | Mutant::StrongPutReplacesUnread => {
             |profile| profile.recipe = Workload::Siblings.recipe()
         }
-        // Increments of one counter have to follow each other before the region has committed the first.
+        // A counter must be incremented again before the region commits the previous increment.
         Mutant::UncommittedNotCounted => |profile| {
             profile.replicas = 3;
             profile.recipe = Workload::Counter.recipe();
         },
-        // With one replica per region every own entry is committed at once.
+        // With one replica per region, a node commits its own entries immediately.
         Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
         Mutant::RetryTakenElsewhere => retry_elsewhere,
-        // The process has to come back to the node that may have taken it.
+        // The client must retry at the node that may have applied the request.
         Mutant::RepetitionTaken => |profile| {
             (profile.hop, profile.replicas) = (0, 1);
             leave_outcomes_unknown(profile);
         },
-        // A strong write has to come by before the peers have answered.
+        // A strong write must arrive before the peers have replied.
         Mutant::DelegatesWithoutVote => |profile| {
             profile.replicas = 1;
             profile.restart_us = 60_000;
@@ -226,7 +226,7 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
             };
             profile.think_us = 20_000;
         },
-        // What one node alone has is lost only with its disk, while nobody else hears of it.
+        // A write on a single node is lost only if that node loses its disk before any other node receives the write.
         Mutant::CommittedAlone => |profile| {
             profile.replicas = 3;
             profile.weather.loss = 750;
@@ -239,7 +239,7 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
     }
 }
 
-/// As [`setting_for`], for the rules that only a reader of changes sees.
+/// Like [`setting_for`], for the mutants that only a change stream reader can detect.
 fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
     match mutant {
         Mutant::ToldBeyondResolved
@@ -260,7 +260,7 @@ fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
             profile.replicas = profile.replicas.max(2);
             profile.add_readers();
         },
-        // What a disk loses was in nobody else's hands.
+        // A disk must lose writes that no other node has.
         Mutant::LossNotStreamed => |profile| {
             (profile.replicas, profile.mix) = (1, MOSTLY_EVENTUAL);
             profile.faults.isolate = 10;
@@ -270,14 +270,14 @@ fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
     }
 }
 
-/// Another region has a write, and the answer is still under way.
+/// Makes writes time out after another region has received them.
 fn leave_outcomes_unknown(profile: &mut Profile) {
     (profile.recipe.acked, profile.recipe.acking) = (1000, 1);
     profile.mix = MOSTLY_EVENTUAL;
     profile.faults.isolate = 10;
 }
 
-/// A process goes to another node after an increment whose outcome it does not know.
+/// Makes clients switch nodes after an increment with an unknown outcome.
 fn retry_elsewhere(profile: &mut Profile) {
     (profile.hop, profile.recipe) = (600, Workload::CounterIds.recipe());
     leave_outcomes_unknown(profile);
@@ -310,7 +310,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
     }
 }
 
-/// The shape in which a rule matters; `None` where the drawn shapes will do.
+/// Returns the shape that exposes a mutant, or `None` if the random shapes suffice.
 fn shape_for(mutant: Mutant) -> Option<Shape> {
     match mutant {
         Mutant::VoteBeforeSequence
@@ -334,12 +334,12 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::NoFloor => Some(Shape::Forgetting),
         Mutant::PromiseNotDurable | Mutant::PromiseLostAtRestart => Some(Shape::Crashing),
         Mutant::UnsyncedStateReported | Mutant::AcceptanceSentEarly => Some(Shape::Contended),
-        // A clock goes back only over a restart shorter than it ran ahead.
+        // A clock goes backward only if the downtime is shorter than the clock's lead.
         Mutant::ClockNotReserved => Some(Shape::Flapping),
         Mutant::OwnClockRules | Mutant::FastestClockRules | Mutant::TimeSetBack => {
             Some(Shape::Astray)
         }
-        // Only a group of several writes can share anything.
+        // Only a group of several writes can share a version.
         Mutant::GroupSharesDot => Some(Shape::Contended),
         Mutant::HeartbeatSinceSent
         | Mutant::HeartbeatOverGap
@@ -347,7 +347,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::ExchangeSkipsLast
         | Mutant::EntriesOverGap
         | Mutant::PullNotRepeated => Some(Shape::Lossy),
-        // Sessions must come by while one direction is cut and a node has just come back.
+        // Sessions must arrive during a one-way partition, just after a node has restarted.
         Mutant::TrustsWhoeverStarts | Mutant::RepetitionTaken | Mutant::DelegatesWithoutVote => {
             Some(Shape::Forgetful)
         }
@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_acknowledges_alone_loses_what_it_acknowledged() {
+    fn acknowledging_without_a_majority_violates_durability() {
         let caught = Candidate::of(Mutant::CommittedAlone).catch(60);
         assert_eq!(caught.map(|it| it.by), Some("durability".to_owned()));
     }
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_rules_of_the_core_are_missed_at_once() {
+    fn selected_core_mutants_are_detected_within_60_runs() {
         for mutant in [
             Mutant::TimeoutSaysNotApplied,
             Mutant::RetryTakenElsewhere,

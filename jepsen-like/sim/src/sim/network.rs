@@ -12,20 +12,20 @@ use hansa_linkproxy::Cut;
 
 /// One-way delay inside a region, microseconds.
 const NEAR_US: u64 = 300;
-/// What waits longer than this for its turn on a slow wire is lost, microseconds: buffers end somewhere.
+/// The maximum queueing time on a slow wire, in microseconds. Messages that would wait longer overflow the buffer.
 const WIRE_QUEUE_MAX_US: u64 = 2_000_000;
 
-/// A direction that loses every message. Nobody is told, and its links stand.
+/// A direction that silently drops every message, while its connections stay open.
 pub const CUT: Wire = Wire::Loss(1000);
 
-/// How bad the network is.
+/// The rates of background message faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
     /// Messages lost, permille.
     pub loss: u64,
     /// Messages that arrive twice, permille.
     pub duplication: u64,
-    /// Messages that are held back and overtaken, permille.
+    /// Messages that are delayed so that others overtake them, permille.
     pub reordering: u64,
 }
 
@@ -38,14 +38,14 @@ pub struct Network {
     busy_until_us: BTreeMap<(NodeId, NodeId), u64>,
 }
 
-/// A message on its way.
+/// The endpoints and size of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Parcel {
-    /// Who sends it, and from where.
+    /// The sender and its region.
     pub from: (NodeId, RegionId),
-    /// Who gets it, and where.
+    /// The receiver and its region.
     pub to: (NodeId, RegionId),
-    /// Its size, bytes, about.
+    /// The approximate size in bytes.
     pub bytes: u64,
 }
 
@@ -60,13 +60,13 @@ impl Network {
         }
     }
 
-    /// What one direction does.
+    /// Returns the wire of one direction.
     #[must_use]
     pub fn wire(&self, from: NodeId, to: NodeId) -> Wire {
         self.wires.get(from, to)
     }
 
-    /// Changes what one direction does. Returns what it did before.
+    /// Sets the wire of one direction, and returns the previous wire.
     pub fn set_wire(&mut self, from: NodeId, to: NodeId, wire: Wire) -> Wire {
         self.busy_until_us.remove(&(from, to));
         self.wires.set(from, to, wire)
@@ -96,14 +96,14 @@ impl Network {
         self.wires.faulty().collect()
     }
 
-    /// Whether a new connection between two nodes comes about.
+    /// Returns whether two nodes can establish a new connection.
     #[must_use]
     pub fn connects(&self, a: NodeId, b: NodeId) -> bool {
         let shut = |from, to| matches!(self.wire(from, to), Wire::Blackhole | Wire::Reset);
         !shut(a, b) && !shut(b, a)
     }
 
-    /// Loss, duplication and reordering end.
+    /// Stops the background loss, duplication and reordering.
     pub fn calm(&mut self) {
         self.weather = Weather::default();
     }
@@ -125,8 +125,8 @@ impl Network {
         self.pass_wire(random, now_us, parcel, arrivals)
     }
 
-    /// What the wire does to a message that would arrive so. Chance is drawn only for a fault that is in force: any other draw would
-    /// change the run of every seed.
+    /// Applies a wire's faults to a message's arrival times. Draws random numbers only for an active fault, because any other draw
+    /// would change the run of every seed.
     fn pass_wire(
         &mut self,
         random: &mut Random,
@@ -210,14 +210,14 @@ mod tests {
         let count = |wire| arrivals(wire).iter().map(Vec::len).sum::<usize>();
         assert!((40..90).contains(&count(Wire::Loss(300))));
         assert!((120..190).contains(&count(Wire::Duplication(500))));
-        // A thousand bytes at ten thousand a second take a tenth of one; what would wait for two is lost.
+        // At 10,000 bytes per second, 1,000 bytes take 0.1 s. Messages that would wait more than 2 s are dropped.
         let slow = arrivals(Wire::Bandwidth(10_000));
         assert!((145_000..160_000).contains(&slow[0][0]));
         assert_eq!(slow.iter().filter(|it| !it.is_empty()).count(), 21);
     }
 
     #[test]
-    fn no_connection_comes_about_over_a_direction_that_is_shut() {
+    fn connection_fails_if_either_direction_is_cut() {
         let mut network = Network::new(CALM);
         let (a, b) = (NodeId(0), NodeId(1));
         assert!(network.connects(a, b));

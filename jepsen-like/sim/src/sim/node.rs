@@ -32,39 +32,40 @@ use super::forgotten::forgotten_by;
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The sequence file is synced at least this often even without votes, microseconds.
 const SEQUENCE_EVERY_US: u64 = 100_000;
-/// What a node tells of its clock counts for so long, microseconds: half a second on its way, then until it is taken for silent.
+/// How long a node's clock report stays valid at its peers, in microseconds: half a second in transit, plus the time until the node
+/// is considered silent.
 const WORD_COUNTS_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
 
-/// What a step said, to be released when its group is synced.
+/// The output of a step, which is released when its group is synced.
 #[derive(Debug)]
 pub struct Said {
     /// The newest group that must be durable first.
     pub group: u64,
     /// The effects, in order.
     pub effects: Vec<Effect>,
-    /// The store sequence to sync first when a vote is among them.
+    /// The store sequence to sync first, if the effects include a vote.
     pub sequence: Option<u64>,
-    /// What the step accepted: votes once they are durable.
+    /// The values that the step accepted, which count as votes once they are durable.
     pub accepted: Vec<(Row, Accepted)>,
 }
 
-/// What a crash does to synced data.
+/// The effect of a crash on synced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// The last synced groups are gone; 0 for none.
     Tail(usize),
-    /// The disk was replaced by an empty one, and nobody tells the node.
+    /// The disk was replaced by an empty one, without notifying the node.
     Whole,
 }
 
-/// How far a late row is merged in.
+/// The progress of merging a late row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merging {
-    /// It has to be handed in.
+    /// The row has not been submitted yet.
     Due,
-    /// It was, by the request of this number.
+    /// The row was submitted by the request with this number.
     Asked(u64),
-    /// It was answered.
+    /// The request was answered.
     Done,
 }
 
@@ -127,35 +128,35 @@ struct DiskSnapshot {
 /// One node.
 #[derive(Debug)]
 pub struct Node {
-    /// Which.
+    /// The node's ID.
     pub id: NodeId,
-    /// Where.
+    /// The node's region.
     pub region: RegionId,
-    /// Rises with every crash: what belongs to an earlier life is void.
+    /// Incremented by every crash, which invalidates the events scheduled before it.
     pub life: u64,
     /// The replica; `None` while the node is down.
     pub replica: Option<Replica>,
     /// Its disk.
     pub disk: Disk,
-    /// The registers that its last step has forgotten, with their strong versions.
+    /// The registers whose tombstones its last step collected, with their strong versions.
     pub forgotten: Vec<(Row, u32)>,
     /// The log entries that its last step has written.
     pub logged: Vec<Write>,
-    /// Whether it has begun anew after an eviction.
+    /// Whether it has started with a new store after an eviction.
     pub renewed: bool,
     /// The late rows of the outdated stores that are not merged in yet, oldest first.
     pub aside: VecDeque<Vec<(Row, State, Merging)>>,
     /// How far its wall clock is off, milliseconds.
     pub skew_ms: i64,
-    /// When the replica wants to be woken, microseconds of the run.
+    /// The time of the replica's next timer, in microseconds of run time.
     pub wake_us: Option<u64>,
     /// When the newest group will be released.
     pub release_us: u64,
-    /// The clock value that its present start told whoever connected first.
+    /// The clock value that the current process sends in its first handshake.
     pub greeted: Hlc,
-    /// Whether a crash cost it synced data.
+    /// Whether it has lost synced data.
     pub lost_data: bool,
-    /// What its logs keep.
+    /// The retention settings of its logs.
     pub retention: Retention,
     /// The batch sizes of its next start.
     pub(super) batches: BatchSizes,
@@ -168,27 +169,28 @@ pub struct Node {
     has_requested_votes: bool,
     /// The messages that left before a sync.
     pub(super) early: EarlyMessages,
-    /// What its disk does.
+    /// The active disk fault.
     pub disk_fault: DiskFault,
-    /// Whether its disk failed it: it answers nobody until it is started again.
+    /// Whether its disk has failed. The node then rejects all requests until it restarts.
     pub stranded: bool,
-    /// Whether its process stands still.
+    /// Whether its process is paused.
     pub paused: bool,
-    /// Percent of a processor that it gets.
+    /// Its CPU share in percent.
     pub processor: u8,
-    /// Until when its processor is busy, microseconds of the run.
+    /// The time until which its CPU is busy, in microseconds of run time.
     pub busy_until_us: u64,
-    /// How far its starts began behind what it had reserved of its hybrid clock, milliseconds, all together.
+    /// The total time by which restarts may have advanced its hybrid clock to the reserved bound, in milliseconds.
     pub reserved_ms: u64,
-    /// Starts that ended before its peers had answered, or before that was written down.
+    /// The number of startups that ended before the peers' replies were received and stored.
     pub unanswered: usize,
-    /// How far its wall clock was ever ahead of the time, milliseconds.
+    /// The largest lead of its wall clock over the true time so far, in milliseconds.
     pub ahead_ms_max: i64,
-    /// How far it was ahead lately, and until when peers may go by that, microseconds of the run. The farthest comes first.
+    /// Recent leads of its wall clock in milliseconds, largest first. Each has the run time in microseconds until which peers may
+    /// rely on it.
     ahead_lately: Vec<(i64, u64)>,
-    /// What its wall clock does, and since when, microseconds of the run.
+    /// The wall clock's setting, and its start in microseconds of run time.
     clock: (Clock, u64),
-    /// Its identity and disk as they once were.
+    /// A saved copy of its identity and disk.
     kept: Option<DiskSnapshot>,
     /// Whether its damaged store was put aside, so that it opens as one that lost data.
     rebuilt: bool,
@@ -201,7 +203,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that was never started, of this skew and incarnation, whose monotonic clock stands at `boot`.
+    /// Creates a node that has never started. `boot` is the initial value of its monotonic clock.
     #[must_use]
     pub fn new(
         id: NodeId,
@@ -270,13 +272,13 @@ impl Node {
         }
     }
 
-    /// How far its wall clock is ahead of the time, milliseconds.
+    /// Returns the lead of its wall clock over the true time, in milliseconds.
     #[must_use]
     pub fn clock_ahead_ms(&self, now_us: u64) -> i64 {
         self.now(now_us).wall_ms as i64 - (EPOCH_MS + now_us / 1000) as i64
     }
 
-    /// Remembers how far its wall clock is ahead, and returns how far peers may think it is: they have its last word only.
+    /// Records the wall clock's lead, and returns the largest lead that peers may assume from the node's latest reports.
     pub fn look_at_clock(&mut self, now_us: u64) -> i64 {
         let ahead_ms = self.clock_ahead_ms(now_us);
         self.ahead_ms_max = self.ahead_ms_max.max(ahead_ms);
@@ -286,15 +288,15 @@ impl Node {
         lately[0].0
     }
 
-    /// Its wall clock does this from now on.
+    /// Changes the wall clock's setting.
     pub fn set_clock(&mut self, clock: Clock, now_us: u64) {
         self.clock = (clock, now_us);
     }
 
-    /// Opens the replica over what the disk holds.
+    /// Opens the replica on the disk's contents.
     ///
     /// # Errors
-    /// What the replica says when its store makes no sense.
+    /// Returns the replica's error if the store is invalid.
     pub fn start(
         &mut self,
         topology: &Arc<Topology>,
@@ -329,7 +331,7 @@ impl Node {
         self.wake_us = None;
         self.has_requested_votes = false;
         self.stranded = false;
-        // How far it was is kept by pages, and the rows of a run fit into one.
+        // Merge progress is saved per page, and all rows of a run fit in one page, so start over.
         self.aside
             .iter_mut()
             .flatten()
@@ -337,8 +339,7 @@ impl Node {
         Ok(())
     }
 
-    /// The process ends; the machine and its disk go on. Of what is not synced the oldest `handed_over` groups
-    /// stay.
+    /// Ends the process without a power cut. The oldest `handed_over` unsynced groups survive.
     pub fn end(&mut self, handed_over: usize) {
         self.replica = None;
         self.life += 1;
@@ -347,7 +348,7 @@ impl Node {
         self.disk.end_process(handed_over);
     }
 
-    /// The disk failed under a running replica, which is ahead of it: thrown away with all it had not synced.
+    /// Handles a disk failure. The running replica is ahead of the disk, so it is discarded with all its unsynced writes.
     pub fn strand(&mut self) {
         self.end(0);
         self.stranded = true;
@@ -362,10 +363,10 @@ impl Node {
         }
     }
 
-    /// Whether what is to be synced now can not be.
+    /// Returns whether a sync would fail now.
     #[must_use]
     pub fn disk_fails(&self) -> bool {
-        // A node gives up at the first sync that fails, so one is as good as all.
+        // A node stops at its first failed sync, so one failure has the same effect as permanent failure.
         let fails = matches!(
             self.disk_fault,
             DiskFault::FailSyncs | DiskFault::FailSync | DiskFault::Full
@@ -373,15 +374,16 @@ impl Node {
         fails && !self.disk.is_clean()
     }
 
-    /// A start found a damaged record, so the whole store is put aside, as `--rebuild` does. Returns the log
-    /// entries that had been durable.
+    /// Sets the whole store aside, as `--rebuild` does, after startup found a damaged record. Returns the log entries that had been
+    /// durable.
     pub fn put_aside(&mut self) -> Vec<LostEntry> {
         self.renew_incarnation();
         (self.rebuilt, self.lost_data) = (true, true);
         self.disk.wipe()
     }
 
-    /// Its store is outdated: it is put aside, and a new one begins with what outlives it. Returns the log entries of the old one.
+    /// Sets an outdated store aside, and starts a new store with the records that outlive an eviction. Returns the old store's log
+    /// entries.
     ///
     /// # Errors
     /// When the old store is damaged.
@@ -407,7 +409,7 @@ impl Node {
         Ok(entries)
     }
 
-    /// Puts a copy of the data aside.
+    /// Saves a copy of the data.
     pub fn keep(&mut self) {
         self.kept = Some(DiskSnapshot {
             disk: self.disk.copy(),
@@ -442,7 +444,7 @@ impl Node {
         }
     }
 
-    /// Its present start is about to end.
+    /// Counts the current startup as unanswered if necessary. Call this just before the process ends.
     pub fn count_start(&mut self, now_us: u64) {
         let now = self.now(now_us);
         let votes = |it: &Replica| it.status(now).standing == Standing::Voting;
@@ -474,7 +476,7 @@ impl Node {
         self.incarnation = self.incarnation.wrapping_mul(31).wrapping_add(7).max(1);
     }
 
-    /// Feeds an event. Returns what may leave at once, and what must wait for its group.
+    /// Processes an event. Returns the effects that may leave immediately, and the output that must wait for a sync.
     pub fn step(&mut self, now_us: u64, event: Event) -> (Vec<Effect>, Option<Said>) {
         let now = self.now(now_us);
         let Some(replica) = &mut self.replica else {
@@ -559,7 +561,7 @@ impl Node {
         true
     }
 
-    /// The sequence to sync before a group leaves: always when it carries votes, else now and then.
+    /// Returns the sequence to sync before a group's output leaves: always if the output has votes, and otherwise periodically.
     fn sequence_for(&mut self, now_us: u64, votes: bool, said: &[Effect]) -> Option<u64> {
         let vote = |effect: &Effect| matches!(effect, Effect::Send { envelope, .. } if envelope.message.is_vote());
         let due = now_us >= self.sequence_synced_us + SEQUENCE_EVERY_US;

@@ -16,12 +16,12 @@ use super::network::Weather;
 /// Two clocks that are off by this in opposite directions are just within the bound that the core accepts.
 const SKEW_MS_MAX: u64 = CLOCK_AHEAD_MAX_MS / 2 - 1;
 
-/// One run's shape.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Profile {
     /// Regions.
     pub regions: u8,
-    /// Nodes in each, which all hold everything.
+    /// Nodes per region. Each node stores all data.
     pub replicas: u16,
     /// Clients.
     pub processes: u64,
@@ -31,13 +31,13 @@ pub struct Profile {
     pub think_us: u64,
     /// How often a client moves to another node, permille per operation.
     pub hop: u64,
-    /// What they do.
+    /// The clients' workload.
     pub recipe: Recipe,
-    /// Levels.
+    /// The mix of consistency levels.
     pub mix: Mix,
-    /// Messages.
+    /// The rates of background message faults.
     pub weather: Weather,
-    /// Messages that arrive once more seconds later, as from a stream that has broken since, permille.
+    /// The share of messages that arrive a second time seconds later, as if from a broken connection, in permille.
     pub stragglers: u64,
     /// Wall clocks are off by at most this, milliseconds.
     pub skew_ms: u64,
@@ -45,46 +45,46 @@ pub struct Profile {
     pub fault_every_us: u64,
     /// Chances of the kinds of fault.
     pub faults: Faults,
-    /// A node that lost power is away for at most this, microseconds.
+    /// The maximum downtime after a power cut, in microseconds.
     pub restart_us: u64,
-    /// What logs keep.
+    /// The retention settings of the logs.
     pub retention: Retention,
     /// How often a node compares all rows with its peers while clients act, microseconds; 0 for never.
     pub compare_us: u64,
-    /// Shards of a keyspace that nobody uses; 0 for none.
+    /// The number of shards in an extra, unused keyspace, or 0 for no such keyspace.
     pub idle_shards: u16,
-    /// So many regions at most hold that keyspace.
+    /// The maximum number of regions that store the unused keyspace.
     pub idle_regions: usize,
-    /// Whether nobody is cut off and no disk loses anything: who starts hears from its peers.
+    /// Whether the run has no partitions and no data loss, so that a starting node always hears from its peers.
     pub stays_connected: bool,
-    /// Nodes that start from then on hear that all read format 3, microseconds of the run. Until then the cluster uses format 2 if the
-    /// profile changes the configuration, and format 1 otherwise.
+    /// The time, in microseconds, after which starting nodes learn that all nodes support format 3. Until then the cluster uses format 2
+    /// if the profile changes the configuration, and format 1 otherwise.
     pub upgraded_us: u64,
-    /// About so often some node proposes the next configuration, microseconds; 0 for never. The nodes' files have one keyspace then,
-    /// and configurations add the others.
+    /// The mean interval between configuration proposals in microseconds, or 0 for none. If set, the nodes' files have one keyspace, and
+    /// configurations add the others.
     pub configure_us: u64,
-    /// About so often some node proposes to move shards, microseconds; 0 for never.
+    /// The mean interval between proposed topology changes in microseconds, or 0 for none.
     pub move_us: u64,
-    /// Whether those changes are of the nodes of regions with several replicas, and of the number of replicas.
+    /// Whether topology changes alter the nodes of regions with several replicas, and the number of replicas.
     pub seals: bool,
-    /// Whether regions also become read-only for a keyspace, and cease to be.
+    /// Whether regions also switch between read-only and voting for a keyspace.
     pub read_only: bool,
-    /// Whether some region or node is away most of the time, for so long that moves do without it.
+    /// Whether a region or node is usually unreachable, for long enough that rebalancing continues without it.
     pub absences: bool,
-    /// Whether a region that is away is evicted.
+    /// Whether an unreachable region is evicted.
     pub evicts: bool,
-    /// Whether the nodes' files have one keyspace, and the others come with moves and between their stages.
+    /// Whether the nodes' files have one keyspace, and the others are added with topology changes and during rebalancing.
     pub adds_keyspaces: bool,
     /// Whether readers follow the changes of every keyspace.
     pub readers: bool,
-    /// Syncs do nothing. Only a mutant's disks are like that.
+    /// Syncs have no effect. Only a mutant sets this.
     pub lying_sync: bool,
     /// The sequence file is never written. Only the mutant `VoteBeforeSequence` sets this.
     pub sequence_late: bool,
-    /// Reads do not see pending writes. Only a mutant's.
+    /// Reads do not see pending writes. Only a mutant sets this.
     pub hides_pending: bool,
-    /// Whether the trace takes every message in, word by word: a third of the time of a run. Else it takes in
-    /// who said when what kind of thing at which clock value.
+    /// Whether the trace hashes the full contents of every message, which takes a third of the run time. Otherwise it hashes only each
+    /// message's endpoints, time, kind and clock value.
     pub whole_trace: bool,
 }
 
@@ -99,24 +99,24 @@ pub struct Faults {
     pub heal: u64,
     /// A node loses power and comes back.
     pub crash: u64,
-    /// As crash, and the disk loses some of what it had synced; once a run at most.
+    /// Like `crash`, but the disk also loses some synced data. At most once per run.
     pub lost_tail: u64,
-    /// As crash, and the disk comes back empty; a lost tail or this once a run at most.
+    /// Like `crash`, but the disk comes back empty. A run has at most one wiped disk or lost tail.
     pub wiped: u64,
-    /// The links between two nodes break and stand again.
+    /// The links between two nodes break and reconnect.
     pub drop: u64,
     /// A node's wall clock jumps.
     pub clock: u64,
     /// A shard's epoch rises.
     pub epoch: u64,
-    /// A node stands still for a while.
+    /// A node pauses for a while.
     pub pause: u64,
     /// Wall clocks are wrong by far more than the bound.
     pub astray: u64,
 }
 
 impl Profile {
-    /// The profile of a seed's run, bent by this shape instead of the one that it stands for.
+    /// Returns the profile of a seed. `shape` overrides the shape that the seed selects.
     #[must_use]
     pub fn of(seed: u64, shape: Option<Shape>) -> Profile {
         if shape == Some(Shape::Late) {
@@ -179,7 +179,8 @@ impl Profile {
         profile
     }
 
-    /// Much is deleted, and forgotten at once. No disk is lost: beside an evicted region that may be more than is promised.
+    /// Returns a profile with many deletes and immediate tombstone collection. No disk is lost, because together with an eviction that
+    /// could exceed the guarantees.
     fn evicting(seed: u64) -> Profile {
         let mut profile = Profile::of(seed, Some(Shape::Absent));
         profile.evicts = true;
@@ -187,7 +188,8 @@ impl Profile {
         profile.recipe.deletes = profile.recipe.deletes.max(16);
         (profile.faults.lost_tail, profile.faults.wiped) = (0, 0);
         if seed % 3 == 1 {
-            // Keys stay for longer than a region is away, so both sides write the same ones. A counter has no room for so many increments.
+            // Keys outlive a region's absence, so both sides write the same keys. Counters are disabled, because they cannot track that
+            // many increments.
             let recipe = &mut profile.recipe;
             (recipe.counters, recipe.deletes) = (0, 29);
             (recipe.keys, recipe.rotate_after) = (8, 400);
@@ -195,7 +197,7 @@ impl Profile {
         profile
     }
 
-    /// The shape a seed stands for.
+    /// Draws a random profile.
     #[must_use]
     pub fn drawn(random: &mut Random) -> Profile {
         let rough = random.chance(600);
@@ -252,7 +254,7 @@ impl Profile {
             hides_pending: false,
             whole_trace: true,
         };
-        // Not drawn, so that seeds go on to stand for what they did.
+        // Derive this instead of drawing it, so that existing seeds keep their runs.
         profile.retention = retention(profile.load_us ^ profile.think_us << 20);
         profile
     }
@@ -278,10 +280,10 @@ impl Profile {
     }
 }
 
-/// A history that is longer than any run, also by clocks that are all set ahead (seed 91 with readers).
+/// A history retention that exceeds any run, even if all clocks are set ahead.
 pub const WHOLE_HISTORY: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// In two of three runs logs keep little, so that whoever was away gets rows, in several pages.
+/// Draws the log retention. In two of three runs it is so short that a returning node must copy rows, in several pages.
 fn retention(seed: u64) -> Retention {
     let mut random = Random::new(seed);
     match random.below(3) {
@@ -295,7 +297,7 @@ fn retention(seed: u64) -> Retention {
     }
 }
 
-/// A direction into which the drawn shape of a run can be bent, for what is rare otherwise.
+/// A preset that steers a run's random profile toward an otherwise rare situation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shape {
     /// Many concurrent operations.
@@ -354,12 +356,12 @@ pub enum Shape {
     Evicting,
 }
 
-/// Seeds draw among so many shapes, the first ones. One that comes later is only asked for, so that a seed goes on to stand for
-/// the run that it was.
+/// Seeds select only among this many shapes, from the start of the list. Later shapes must be requested, so that adding a shape does not
+/// change the runs of existing seeds.
 const DRAWN: usize = 15;
 
 impl Shape {
-    /// The shape that a seed's run is bent by; about half of the seeds have none.
+    /// Returns the shape that a seed selects. About half of the seeds have none.
     #[must_use]
     pub fn drawn(seed: u64) -> Option<Shape> {
         let mut random = Random::new(seed ^ 0x005b_a9e5);
@@ -368,7 +370,7 @@ impl Shape {
         shape.filter(|_| bent)
     }
 
-    /// A seal is the matter of one region: half of the runs have no other, and make more moves in their time.
+    /// A seal involves only one region, so half of the runs have a single region, which allows more rebalancings.
     fn seal(profile: &mut Profile, seed: u64) {
         profile.seals = true;
         let is_alone = !seed.is_multiple_of(2);
@@ -379,17 +381,17 @@ impl Shape {
         profile.processes = profile.processes.max(8);
     }
 
-    /// A stage waits for every node, so the run is longer and has fewer faults in a second.
+    /// Enables rebalancing. Each stage waits for every node, so the run is longer and has less frequent faults.
     fn shift(profile: &mut Profile, seed: u64) {
         profile.move_us = 400_000;
         profile.adds_keyspaces = seed % 7 >= 5;
         profile.load_us = 25_000_000;
         profile.think_us = profile.think_us.max(60_000);
         profile.faults.heal *= 3;
-        // Which clocks are a majority, and who is connected, changes with the nodes.
+        // Topology changes alter which clocks form a majority and which nodes are connected.
         profile.faults.astray = 0;
         profile.stays_connected = false;
-        // A new replica reads the votes of up to fourteen others, a page in a round trip: one vote in each would take minutes.
+        // A new replica reads votes from up to 14 others, one page per round trip. With one vote per page, that would take minutes.
         if profile.replicas > 1 || profile.seals {
             profile.retention.page_bytes = profile.retention.page_bytes.max(1000);
         }
@@ -399,7 +401,8 @@ impl Shape {
         }
     }
 
-    /// Links heal only when who was away comes back. Sessions hop, since they show what that one lacks.
+    /// Enables absences. Links heal only when the absent nodes return. Sessions switch nodes often, to reveal the data that those nodes
+    /// lack.
     fn stay_away(profile: &mut Profile, seed: u64) {
         profile.absences = true;
         profile.seals = profile.replicas > 1;
@@ -436,8 +439,8 @@ impl Shape {
         profile.fault_every_us = 120_000;
         profile.restart_us = 60_000;
         profile.faults.clock = 8;
-        // A session's token and every message lift a clock that had gone back: eventual writes carry
-        // no token, and an isolated node gets no message.
+        // Session tokens and messages both advance a clock that has gone backward. Avoid them with eventual writes, which have no token,
+        // and with isolated nodes.
         profile.faults.isolate = 8;
         profile.faults.heal = 6;
         profile.mix = Mix {
@@ -473,7 +476,7 @@ impl Shape {
         };
         profile.load_us = 14_000_000;
         profile.skew_ms = SKEW_MS_MAX;
-        // Long enough for the others to notice; one disk a run.
+        // The downtime is long enough for the other nodes to notice. A run loses at most one disk.
         profile.restart_us = 4_000_000;
         profile.fault_every_us = 700_000;
         profile.faults = Faults {
@@ -569,7 +572,8 @@ impl Shape {
 
     fn stray(profile: &mut Profile) {
         profile.fault_every_us = 700_000;
-        // Who starts with a wrong clock has to hear the others before it writes: nobody is cut off, and who is away is back soon.
+        // A node that starts with a wrong clock must hear from its peers before it writes, so there are no partitions and restarts are
+        // quick.
         profile.restart_us = 300_000;
         profile.faults = Faults {
             one_way: 0,
@@ -586,7 +590,7 @@ impl Shape {
         };
     }
 
-    /// Bends a profile.
+    /// Applies this shape to a profile.
     pub fn bend(self, profile: &mut Profile) {
         match self {
             Shape::Busy => {
@@ -622,7 +626,7 @@ impl Shape {
             Shape::Forgetting => Shape::forget(profile),
             Shape::Pairs => Shape::pair(profile),
             Shape::Astray => Shape::stray(profile),
-            // The seed says the rest: see `Profile::of`.
+            // These shapes depend on the seed, so `Profile::of` applies them.
             Shape::Types | Shape::Configured | Shape::Late | Shape::Evicting => {}
             Shape::Moving | Shape::Sealing | Shape::ReadOnly | Shape::Absent => {}
             Shape::Old => Shape::age(profile),

@@ -11,25 +11,25 @@ use hansa_jepsen_check::random::Random;
 use super::network::CUT;
 use super::world::{Todo, World};
 
-/// Number of the process that faults are recorded under.
+/// The process number under which faults are recorded.
 const NEMESIS_PROCESS: u64 = 2_000_000;
-/// No fault strikes before, microseconds of the run.
+/// The earliest time of a fault, in microseconds of run time.
 pub const FIRST_FAULT_US: u64 = 1_000_000;
 
 /// Actions, each with the microseconds after which it is due.
 type Fault = Vec<(u64, Action)>;
 
-/// What faults are drawn with.
+/// The state for drawing random faults.
 #[derive(Debug)]
 pub struct Drawn {
-    /// Apart from that of messages, so that one more of those does not shift all faults of a seed.
+    /// Separate from the generator for messages, so that an extra message does not change all faults of a seed.
     random: Random,
-    /// Whether a node has lost what it had synced. One at most may: two would be more than is promised.
+    /// Whether a node has lost synced data. The guarantees cover at most one such loss.
     pub(super) lost_data: bool,
 }
 
 impl Drawn {
-    /// Those of a seed.
+    /// Creates the state for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Drawn {
         Drawn {
@@ -40,14 +40,15 @@ impl Drawn {
 }
 
 impl World {
-    /// Plans the next fault at any node, a while after so many microseconds.
+    /// Schedules the next fault on any node, after `after_us` plus a random pause.
     pub(super) fn plan_strike(&mut self, after_us: u64) {
         let mean = self.profile.fault_every_us.max(1);
         let pause = self.drawn.random.between(mean / 4, mean * 2);
         self.after(after_us + pause, Todo::Strike(None));
     }
 
-    /// Draws a fault and begins it: one of the run's row, or one more among some nodes, which ends no other.
+    /// Draws and starts a fault: either the next regular fault, or an extra fault `among` some nodes. An extra fault never
+    /// heals the network.
     pub(super) fn strike(&mut self, among: Option<Vec<NodeId>>) {
         if self.now_us >= self.profile.load_us {
             return;
@@ -72,7 +73,7 @@ impl World {
         }
     }
 
-    /// Carries out an action of a fault that was drawn. Its node may have left the cluster since: then there is nothing to do.
+    /// Executes an action of a random fault. Does nothing if its node has left the cluster in the meantime.
     pub(super) fn do_drawn(&mut self, action: Action) {
         let _ = self.do_action(action);
     }
@@ -121,7 +122,7 @@ impl World {
         })
     }
 
-    /// A node's region talks to no other.
+    /// Cuts a node's region off from all other regions.
     fn isolation(&self, id: NodeId) -> Fault {
         let region = self.nodes.get(&id).map(|it| it.region);
         let (inside, outside): (Vec<_>, Vec<_>) = self
@@ -135,7 +136,7 @@ impl World {
         pairs.map(cut).collect()
     }
 
-    /// A node that runs loses power, and is back after so many microseconds.
+    /// Cuts the power of a running node, and restarts it after `back_us`.
     fn power_cut(&mut self, id: NodeId, mut data: Data, back_us: u64) -> Option<Fault> {
         self.nodes.get(&id)?.replica.as_ref()?;
         if data.destroys() && std::mem::replace(&mut self.drawn.lost_data, true) {
@@ -149,13 +150,13 @@ impl World {
         ])
     }
 
-    /// The links between two nodes break, and stand again soon. A cut between them stays.
+    /// Resets the links between two nodes, which soon reconnect. An existing cut between them remains.
     fn reset(&self, a: NodeId, b: NodeId) -> Option<Fault> {
         let set = |wire| (0, Action::Wire(a.0.into(), b.0.into(), wire));
         (a != b).then(|| vec![set(Wire::Reset), set(self.network.wire(a, b))])
     }
 
-    /// The wall clock of one node, or of all, is off by this from now on.
+    /// Offsets the wall clock of one node, or of all nodes, by `off_ms`.
     fn clocks(&self, only: Option<NodeId>, off_ms: i64) -> Fault {
         let nodes = self.nodes.values();
         let nodes = nodes.filter(|it| only.is_none_or(|id| id == it.id));
@@ -164,7 +165,7 @@ impl World {
         set.collect()
     }
 
-    /// A wall clock is off by a second up to nine hours, or all of them are, or they are set right.
+    /// Offsets one or all wall clocks by between a second and nine hours, or corrects them.
     fn clocks_astray(&self, random: &mut Random, id: NodeId) -> Fault {
         let off = 1000 << random.below(16);
         let off = if random.chance(500) { off } else { -off };
@@ -176,7 +177,7 @@ impl World {
         }
     }
 
-    /// No fault of a machine: a node adopts a new epoch of some shard, as when a peer is readmitted.
+    /// Makes a node adopt a new epoch for a random shard, as when a peer is readmitted. This is not a machine fault.
     fn raise_epoch(&mut self, id: NodeId, random: &mut Random) {
         let shards: Vec<_> = self.topology().shards().collect();
         let epoch = ShardEpoch {

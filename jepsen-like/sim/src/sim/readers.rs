@@ -54,10 +54,10 @@ use self::shares::Shares;
 use self::strong::StrongReader;
 use super::node::Node;
 
-/// Time between two reads of each reader at most, microseconds.
+/// The maximum time between two reads of a reader, in microseconds.
 pub const READ_EVERY_US: u64 = 150_000;
 
-/// So many reads go by at a node that lacks what a cursor names, before the cursor goes back.
+/// The number of reads for which a reader waits at a node that is behind its cursor, before the cursor goes back.
 const PATIENCE: u32 = 12;
 
 /// The number of nodes that reject a cursor as too old before its reader starts again with the rows.
@@ -87,16 +87,16 @@ struct Reader {
     waited: u32,
     /// How often its cursor was too old since it last received a page.
     rejections: u32,
-    /// `None` before it begins, or begins anew.
+    /// `None` before the reader starts or restarts.
     cursor: Option<Cursor>,
     begins_with_rows: bool,
     level: ChangeLevel,
     copy: BTreeMap<Row, RowChange>,
     told: BTreeSet<Version>,
-    /// What it was told since it last went back or began anew.
+    /// The versions delivered since the reader last went back or restarted.
     told_lately: BTreeSet<Version>,
     current: BTreeMap<Row, Bytes>,
-    /// Each page of rows: where it ended, and up to when it stands for the writes of its rows.
+    /// For each page of rows, its end and the time up to which it includes the writes to those rows.
     pages: Vec<(Option<Bytes>, Hlc)>,
 }
 
@@ -120,7 +120,7 @@ pub struct Readers {
     violations: Vec<String>,
 }
 
-/// The stamp in the etag of a register; those of other types are shorter or longer.
+/// Extracts the stamp from a register's etag. The etags of other types have different lengths.
 fn stamp(etag: &Bytes, is_register: bool) -> Option<Bytes> {
     (is_register && etag.len() >= STAMP_BYTES).then(|| etag.slice(..STAMP_BYTES))
 }
@@ -140,7 +140,8 @@ fn page_bytes(random: &mut Random) -> usize {
 }
 
 impl Readers {
-    /// Four for each of these keyspaces: one replays all, one begins with the rows at some time, one is at level stable, one at strong.
+    /// Creates four readers per keyspace: one replays all changes, one starts with the rows at a random time, one uses level `stable`,
+    /// and one uses level `strong`.
     #[must_use]
     pub fn new(seed: u64, keyspaces: u16) -> Readers {
         let mut random = Random::new(!seed);
@@ -195,7 +196,7 @@ impl Readers {
         }
     }
 
-    /// A write of a register was acknowledged.
+    /// Records an acknowledged write to a register.
     pub fn acknowledged(&mut self, row: &Row, etag: &Bytes, is_strong: bool) {
         let Some(version) = stamp(etag, true) else {
             return;
@@ -287,7 +288,7 @@ impl Readers {
         }
     }
 
-    /// One read; whether there is more, or `None` where nothing was told.
+    /// Reads one page. Returns whether more changes are available, or `None` if no page was delivered.
     fn read_once(&mut self, index: usize, world: &Surroundings<'_>, room: usize) -> Option<bool> {
         let repeats_until = self.repeats_until(world);
         let reader = &mut self.all[index];
@@ -347,7 +348,7 @@ impl Readers {
         Some(more)
     }
 
-    /// All is quiet: each reader reads to the end, and is held against the database. Returns all that was violated.
+    /// Lets each reader read to the end of the idle cluster, and compares its copy with the database. Returns all violations.
     pub fn finish(mut self, world: &Surroundings<'_>) -> Vec<String> {
         let mut sound = BTreeMap::new();
         for keyspace in self.keyspaces(world) {
@@ -368,7 +369,7 @@ impl Readers {
                 continue;
             };
             let reader = &mut self.all[index];
-            // A node that lost its vote for good holds up the stable time.
+            // Use level `eventual`, because a node that permanently lost its vote holds back the stable time.
             (reader.at, reader.waited, reader.level) = (node.id, PATIENCE, ChangeLevel::Eventual);
             reader.gathers = false;
             for _ in 0..FINAL_READS_MAX {
@@ -381,7 +382,7 @@ impl Readers {
             let rows = node.disk.records().into_iter();
             let rows = rows.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state)));
             let rows = rows.filter(|it| it.0.shard().keyspace == keyspace);
-            // What ends by itself does so in the copy, too.
+            // Skip the rows that expire, because they also expire in the copy.
             let lasting = rows.filter(|it| it.1.is_found(Hlc(u64::MAX)));
             let shown: BTreeSet<_> = lasting
                 .map(|it| (it.0, it.1.etag_of_read(Hlc::ZERO)))
@@ -418,7 +419,7 @@ impl Readers {
 }
 
 impl Reader {
-    /// Up to when the page that had a row stands for its writes.
+    /// Returns the time up to which the page containing a row includes that row's writes.
     fn read_at(&self, row: &Row) -> Hlc {
         let has_row = |end: &Bytes| row.as_bytes() < end;
         let page = self
@@ -451,7 +452,7 @@ impl Reader {
         self.told_lately.clear();
     }
 
-    /// Goes by a page; what is wrong with it.
+    /// Applies a page to the reader's state, and returns the violations.
     fn take(&mut self, page: Page, world: &Surroundings<'_>, repeats_until: Hlc) -> Vec<String> {
         if page.again {
             self.current.clear();
@@ -505,7 +506,7 @@ impl Reader {
     }
 }
 
-/// What readers see of the world.
+/// The readers' view of the world.
 pub struct Surroundings<'a> {
     /// The nodes.
     pub nodes: &'a BTreeMap<NodeId, Node>,
@@ -515,14 +516,14 @@ pub struct Surroundings<'a> {
     pub shards: &'a dyn Fn(KeyspaceId) -> usize,
     /// Whether a row is a register.
     pub is_register: &'a dyn Fn(&Row) -> bool,
-    /// Whether late writes are merged in, under other versions.
+    /// Whether late writes are merged under new versions.
     pub renames: bool,
-    /// Whether deletions are forgotten, so that versions begin anew.
+    /// Whether tombstones are collected, so that versions can restart.
     pub forgets: bool,
 }
 
 impl Surroundings<'_> {
-    /// A node with its resolved times, if it has all of a keyspace and all of that is durable.
+    /// Returns a node and its resolved times, if it has all shards of a keyspace and no unsynced writes.
     fn tip(
         &self,
         id: NodeId,
@@ -533,7 +534,7 @@ impl Surroundings<'_> {
         self.some_shards(id, keyspace, level).filter(is_whole)
     }
 
-    /// The same with the shards that it has.
+    /// Like `tip`, but the node may have only some of the shards.
     fn some_shards(
         &self,
         id: NodeId,
@@ -545,7 +546,7 @@ impl Surroundings<'_> {
         Some((node, replica.resolved(now, keyspace, level).ok()?))
     }
 
-    /// A replica that has lost nothing and yet shows neither a version nor a newer one.
+    /// Finds a replica that has not lost data but has neither this version nor a newer one.
     fn lacks(&self, row: &Row, version: &Bytes) -> Option<NodeId> {
         let lacks = |node: &&Node| {
             let stored = node

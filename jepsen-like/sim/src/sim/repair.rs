@@ -11,12 +11,12 @@ use hansa_consistency::replica::Standing;
 
 use super::world::World;
 
-/// How long it may take, virtual microseconds.
+/// The time allowed for repair, in virtual microseconds.
 const WITHIN_US: u64 = 60_000_000;
-/// How often it is looked at, microseconds.
+/// The interval at which to check for convergence, in microseconds.
 const LOOK_US: u64 = 500_000;
 
-/// Harms the rows of one node, has another one or itself compare them, and returns what was violated. `chance` says whose.
+/// Damages one node's rows, starts a repair on any voting node, and returns the violations. `chance` selects both nodes.
 pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
     let statuses = world.statuses();
     let voting = statuses.iter().filter(|it| it.standing == Standing::Voting);
@@ -49,7 +49,7 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
     vec![text]
 }
 
-/// The rows that the first node and another one do not both show, each with what it is there.
+/// Describes the rows that differ between the first node and any other node.
 pub(super) fn differences(world: &World) -> String {
     let mut nodes = world
         .nodes

@@ -12,45 +12,45 @@ use super::faults::PLAN_BEGINS_US;
 use super::network::Weather;
 use super::profile::{Faults, Profile};
 
-/// Faults of the drawn kind are this far apart: never.
+/// An interval between random faults that is so long that none occur.
 const NEVER_US: u64 = 1 << 50;
-/// Wall clocks are off by at most this without faults, milliseconds: what jumps leave of the accepted bound.
+/// The maximum wall clock skew without faults, in milliseconds. Planned clock jumps use the rest of the allowed bound.
 const SKEW_MS: u64 = 5;
 
-/// Everything that makes a run; the same scenario under the same code is the same run.
+/// All inputs of a run. With the same code, the same scenario always gives the same run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
-    /// The seed of everything that the plan does not say.
+    /// The seed for all choices that the plan does not specify.
     pub seed: u64,
     /// The cluster.
     pub layout: Layout,
-    /// What clients do.
+    /// The clients' workload.
     pub workload: Workload,
-    /// At which levels.
+    /// The consistency levels.
     pub levels: Levels,
     /// Clients.
     pub processes: u64,
-    /// How long they act once the plan begins, milliseconds.
+    /// The duration of the load from the start of the plan, in milliseconds.
     pub load_ms: u64,
     /// The faults, in order of time.
     pub planned: Vec<Planned>,
 }
 
-/// What a scenario is drawn from.
+/// The parameters from which a scenario is drawn.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice {
-    /// What clients do.
+    /// The clients' workload.
     pub workload: Workload,
-    /// At which levels.
+    /// The consistency levels.
     pub levels: Levels,
-    /// Kinds of fault, composed.
+    /// The kinds of fault to combine.
     pub nemeses: Vec<Nemesis>,
     /// How long clients act, milliseconds.
     pub load_ms: u64,
 }
 
 impl Choice {
-    /// The scenario that a seed makes of it.
+    /// Draws the scenario of a seed.
     #[must_use]
     pub fn draw(&self, seed: u64) -> Scenario {
         let names: Vec<String> = self.nemeses.iter().map(|it| it.name()).collect();
@@ -75,7 +75,7 @@ impl Choice {
         }
     }
 
-    /// The smallest layout in which the faults are what they are called; a few with several nodes per region.
+    /// Returns the smallest layout in which the faults are meaningful. Some runs get several nodes per region.
     fn layout(&self, random: &mut Random) -> Layout {
         let needed = self.nemeses.iter().map(|it| it.regions_min()).max();
         let (regions, nodes_per_region) = match needed {
@@ -91,8 +91,8 @@ impl Choice {
 }
 
 impl Scenario {
-    /// All workloads, while a node is cut off and started anew, by a clock that is off by this: by more than a plan may. Nobody is there
-    /// to contradict it.
+    /// Returns a scenario in which a node restarts with its clock off by `off_ms`, which is more than a plan allows. The node is
+    /// isolated, so no peer can correct it. The clients run all workloads.
     #[must_use]
     pub fn clock_off(seed: u64, off_ms: i64) -> Scenario {
         let planned = |at_ms, action| Planned {
@@ -128,7 +128,7 @@ impl Scenario {
         }
     }
 
-    /// The planned actions fault by fault: each begins, goes on and ends. In order of their beginnings.
+    /// Groups the planned actions by fault, ordered by each fault's start.
     #[must_use]
     pub fn faults(&self) -> Vec<Vec<Planned>> {
         let mut faults: Vec<Vec<Planned>> = Vec::new();
@@ -156,7 +156,7 @@ impl Scenario {
         }
     }
 
-    /// The shape of the run. Faults come from the plan alone.
+    /// Returns the run's profile, which has no random faults.
     #[must_use]
     pub fn profile(&self) -> Profile {
         let mut random = Random::new(self.seed ^ 0x5eed);

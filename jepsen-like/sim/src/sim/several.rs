@@ -21,18 +21,18 @@ use hansa_jepsen_check::workload::{keyspaces, split_row};
 
 use super::client::{self, REGISTERS, SHARDS, split_key};
 
-/// Rows in a page of the rows of one key. Less than a key has, so that a whole one takes several.
+/// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
 const PAGE: usize = 2;
 /// Rows in a page of a whole keyspace.
 const WHOLE_PAGE: usize = 20;
 
-/// An operation of several requests, under way.
+/// A multi-request operation in progress.
 #[derive(Clone, Debug)]
 pub struct Several {
     /// Shards of each keyspace.
     shards: u16,
     level: Level,
-    /// What its session had seen when it began.
+    /// The session's context when the operation began.
     context: Context,
     way: Way,
     rows: BTreeMap<String, Held>,
@@ -44,7 +44,7 @@ pub struct Several {
 
 #[derive(Clone, Debug)]
 enum Way {
-    /// Keys that are not asked for yet, and those that are, by the number of their request.
+    /// A batch: the keys that have not been requested yet, and the pending keys by request number.
     SideBySide {
         keys: Vec<String>,
         asked: BTreeMap<u64, String>,
@@ -55,27 +55,27 @@ enum Way {
 /// A scan.
 #[derive(Clone, Debug)]
 struct Walk {
-    /// Begins the keys that are listed.
+    /// The prefix of the keys to list.
     start: String,
     ranges: VecDeque<KeyRange>,
     order: Order,
     /// The rows that the limit still allows.
     remaining: usize,
-    /// Rows in a page, and how many the page under way can still take.
+    /// The page size, and the space left in the current page.
     page: usize,
     room: usize,
-    /// What the page under way was asked with and has shown.
+    /// The context of the current page's request, merged with the contexts of its replies.
     seen: Context,
 }
 
-/// What follows an answer.
+/// The next step after a reply.
 #[derive(Debug)]
 pub enum Step {
-    /// Others are under way.
+    /// Other requests are still pending.
     Wait,
-    /// This is asked next; `true` if the client asks it, as the next page.
+    /// Send this request. The flag is `true` if it starts the next page, which the client must request.
     Ask(Box<Request>, bool),
-    /// It is done.
+    /// The operation is complete.
     Done(Box<Result<Reply, Refusal>>),
 }
 
@@ -87,7 +87,8 @@ impl Several {
         Several::of_in(SHARDS, record, level, context)
     }
 
-    /// The operation, if it is one of several requests; `None` also when a part is out of its bounds.
+    /// Creates a multi-request operation. Returns `None` if the operation needs only one request or has an invalid
+    /// argument.
     #[must_use]
     pub fn of_in(shards: u16, record: &Record, level: Level, context: Context) -> Option<Several> {
         let key = record.key.as_deref()?;
@@ -114,7 +115,7 @@ impl Several {
         })
     }
 
-    /// What is asked at once. `number` gives the numbers.
+    /// Returns the initial requests. `number` allocates their request numbers.
     pub fn begin(&mut self, mut number: impl FnMut() -> u64) -> Vec<(u64, Request)> {
         let (shards, level, context) = (self.shards, self.level, self.context.clone());
         match &mut self.way {
@@ -136,7 +137,7 @@ impl Several {
         }
     }
 
-    /// The rows that the answer to one of its requests shows, with their versions; none at level strong.
+    /// Returns the rows and versions in the reply to one request. Returns nothing at level strong.
     #[must_use]
     pub fn shown(&self, number: u64, reply: &Reply) -> Vec<(Row, Bytes)> {
         match (&reply.answer, &self.way) {
@@ -155,7 +156,7 @@ impl Several {
         }
     }
 
-    /// Takes the answer to one of its requests.
+    /// Processes the reply to one request.
     pub fn answered(&mut self, number: u64, result: &Result<Reply, Refusal>) -> Step {
         let reply = match result {
             Ok(reply) => reply,
@@ -189,7 +190,7 @@ impl Several {
                 }
                 let by_client = walk.went_on(rows, next.as_ref(), &reply.context);
                 if by_client {
-                    // A session takes along what the page has shown; without one the next page knows nothing of it.
+                    // Only a session carries a page's context over to the next page.
                     walk.seen = match self.level {
                         Level::Session => walk.seen.clone(),
                         Level::Eventual | Level::Strong => self.context.clone(),
@@ -209,7 +210,7 @@ impl Several {
         }
     }
 
-    /// Writes what was shown into the record of an operation that succeeded.
+    /// Writes the returned rows into the record of a successful operation.
     pub fn fill(&mut self, record: &mut Record) {
         record.value = Some(Datum::Rows(std::mem::take(&mut self.rows)));
         if record.range().is_some() {
@@ -220,7 +221,7 @@ impl Several {
 }
 
 impl Walk {
-    /// Over the rows of one key, or over the whole keyspace where `key` names none.
+    /// Creates a scan of one key's rows, or of the whole keyspace if `key` has no partition key.
     fn over(shards: u16, key: &str, range: &ScanRange, context: Context) -> Option<Walk> {
         let (_, name) = split_key(key);
         let (ranges, page) = match name.contains('/') {
@@ -257,14 +258,14 @@ impl Walk {
         })
     }
 
-    /// What is asked next; `None` at the end.
+    /// Returns the next request, or `None` at the end.
     fn next(&self, level: Level) -> Option<Request> {
         let range = self.ranges.front().filter(|_| self.remaining > 0)?;
         let scan = Scan::new(REGISTERS, range, self.order, self.room.min(self.remaining));
         Some(request(Command::Scan(scan), level, self.seen.clone()))
     }
 
-    /// Goes on behind the rows shown; whether that is the next page.
+    /// Advances past the returned rows. Returns whether this starts a new page.
     fn went_on(&mut self, rows: &[ScannedRow], next: Option<&Bytes>, seen: &Context) -> bool {
         self.seen.join(seen);
         match (next, self.ranges.front_mut()) {
@@ -289,7 +290,7 @@ fn bound<'a>(inclusive: Option<&'a str>, exclusive: Option<&'a str>) -> Bound<&'
     }
 }
 
-/// A read under a session's context, or under none.
+/// Builds a read with a session's context, which may be empty.
 fn request(command: Command, level: Level, context: Context) -> Request {
     Request {
         context,
@@ -297,7 +298,7 @@ fn request(command: Command, level: Level, context: Context) -> Request {
     }
 }
 
-/// Adds a further reply to the sum. Of what was asked side by side the longest way counts.
+/// Merges another reply into the combined reply. Concurrent requests count only their largest number of round trips.
 fn add(sum: &mut Reply, part: &Reply, side_by_side: bool) {
     let (trips, more) = (
         &mut sum.receipt.wan_round_trips,
@@ -310,7 +311,7 @@ fn add(sum: &mut Reply, part: &Reply, side_by_side: bool) {
     sum.join(part);
 }
 
-/// The element that a row names, of a set or of a field that is one.
+/// Returns the element in a row of a set, or of a map field that is a set.
 pub(super) fn element(row: &Row) -> Option<Bytes> {
     match is_field(row) {
         true => Some(row.field()?.element),
@@ -318,13 +319,13 @@ pub(super) fn element(row: &Row) -> Option<Bytes> {
     }
 }
 
-/// Whether it is a field of a map. The name of an element may look like one.
+/// Returns whether a row is a map field. This checks the keyspace, because a set element's name can look like a field.
 fn is_field(row: &Row) -> bool {
     let keyspace = keyspaces::numbered(row.shard().keyspace);
     keyspace.is_some_and(|(.., holds)| holds == ValueType::Map)
 }
 
-/// What a page shows, by `KEYSPACE/KEY`.
+/// Returns the contents of a page, by `KEYSPACE/KEY`.
 pub(super) fn page(rows: &[ScannedRow]) -> BTreeMap<String, Held> {
     let mut shown: BTreeMap<String, Held> = BTreeMap::new();
     for row in rows {
@@ -352,7 +353,7 @@ fn held(found: &Found, etag: &Bytes) -> Held {
     }
 }
 
-/// The `KEYSPACE/KEY` of a row; of an element, that of its set.
+/// Returns the `KEYSPACE/KEY` of a row. For an element, this is the key of its set.
 pub(super) fn key_of(row: &Row) -> Option<String> {
     let parts = row.parts()?;
     let (space, ..) = keyspaces::numbered(row.shard().keyspace)?;

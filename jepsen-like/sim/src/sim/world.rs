@@ -58,14 +58,14 @@ mod moves;
 mod reading;
 pub(super) use end::too_many_lost;
 
-/// Something that happens at a moment.
+/// A scheduled event.
 #[derive(Debug)]
 pub enum Todo {
     /// A message arrives.
     Arrive(NodeId, Box<Envelope>),
-    /// What a node said may leave: its group is synced.
+    /// A group is synced, so the step's output may leave the node.
     Release(NodeId, u64, Box<Said>),
-    /// A replica wanted to be woken.
+    /// A replica's timer fires.
     Wake(NodeId, u64),
     /// A client acts.
     Act(usize),
@@ -75,37 +75,37 @@ pub enum Todo {
     Ask(NodeId, u64, Box<Request>),
     /// An answer reaches a client.
     Answer(u64, Box<Result<Reply, Refusal>>),
-    /// A fault is drawn, among these nodes or all.
+    /// A random fault is drawn, among these nodes or all nodes.
     Strike(Option<Vec<NodeId>>),
-    /// An action of such a fault is due.
+    /// A delayed action of a random fault is due.
     Drawn(Action),
     /// A node comes up again.
     Restart(NodeId),
-    /// A link's state is told to a node.
+    /// A node learns that a link is up or down.
     Link(NodeId, NodeId, bool),
-    /// An action of a plan is due: its place in the plan.
+    /// The planned action with this index is due.
     Planned(usize),
-    /// A wake that was due while its node was held up.
+    /// A timer that was postponed while its node was paused or throttled.
     Tick(NodeId, u64),
-    /// It is noticed that a connection is half open.
+    /// A half-open connection is detected.
     Noticed(NodeId, NodeId),
     /// A record at rest is damaged.
     Rot(NodeId, u64),
-    /// Everything that healed is back.
+    /// All nodes have recovered after healing.
     Healed,
-    /// Somebody has a node compare its rows with all others'.
+    /// A random node starts a repair.
     Compare,
-    /// Some node proposes the next configuration.
+    /// A random node proposes the next configuration.
     Configure,
-    /// Some node proposes to move shards.
+    /// A random node proposes a topology change.
     Move,
-    /// A node goes on merging in what its outdated stores hold.
+    /// A node continues merging the late rows of its outdated stores.
     MergeLate(NodeId, u64),
-    /// Readers ask for changes.
+    /// The change stream readers read.
     Read,
 }
 
-/// How late a straggler arrives at most, microseconds.
+/// The maximum delay of a late duplicate message, in microseconds.
 const STRAGGLER_US_MAX: u64 = 3_000_000;
 /// Time between a client and a node of its region, microseconds.
 pub const CLIENT_US: u64 = 200;
@@ -113,7 +113,7 @@ pub const CLIENT_US: u64 = 200;
 pub const PATIENCE_US: u64 = 3_000_000;
 /// How long it takes at most until a peer learns that a node is gone, microseconds.
 pub const LINK_BROKEN_US: u64 = 200_000;
-/// How long until a connection that did not come about is tried again, microseconds.
+/// The delay before a failed connection attempt is repeated, in microseconds.
 const LINK_AGAIN_US: u64 = 100_000;
 /// Time between two checks of a node's store, and from its startup to the first check, in microseconds.
 const STORE_CHECK_US: u64 = 1_000_000;
@@ -121,23 +121,23 @@ const FIRST_STORE_CHECK_US: u64 = 300_000;
 /// Number of the process that reads final states.
 const FINAL_PROCESS: u64 = 1_000_000;
 
-/// The world.
+/// The complete state of a simulated run.
 pub struct World {
     /// Microseconds of the run.
     pub now_us: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     todos: BTreeMap<u64, Todo>,
     next_todo: u64,
-    /// All chance but that of faults.
+    /// The generator for all random choices except faults.
     pub random: Random,
-    /// The shape of this run.
+    /// The parameters of this run.
     pub profile: Profile,
     sizes: Sizes,
     /// The nodes, by id.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The network.
     pub network: Network,
-    /// The newest one, and the one that the run began with.
+    /// The newest topology, and the initial topology from the nodes' files.
     topology: Arc<Topology>,
     files: Arc<Topology>,
     moves: moves::Moves,
@@ -153,33 +153,33 @@ pub struct World {
     interruptions: Option<interruptions::Interruptions>,
     /// The first violation that a check of a store has found, with its property.
     pub(super) store_violation: Option<(&'static str, String)>,
-    /// The plan and what came of it.
+    /// The fault plan and the state of its execution.
     pub faults: Faults,
     load_until_us: u64,
-    /// What was recorded.
+    /// The recorded operations and faults.
     pub history: History,
-    /// What was watched.
+    /// The checker of the protocol invariants.
     pub invariants: Invariants,
     pub(super) fences: Fences,
     readers: Option<Readers>,
-    /// What disks lost.
+    /// The log entries that disks lost.
     pub losses: Losses,
-    /// What only outdated stores had.
+    /// The writes that only outdated stores had.
     pub late: Late,
-    /// Which deletions were forgotten.
+    /// The tombstones that were collected.
     pub forgotten: Forgotten,
-    /// How far a majority of the wall clocks was ever ahead of the time, milliseconds.
+    /// The largest lead of a majority of the wall clocks over the true time so far, in milliseconds.
     clocks_ahead_ms: i64,
     /// Rare paths that were taken.
     pub notes: BTreeMap<Note, u64>,
-    /// Starts that failed, and late rows that did not come in.
+    /// Errors from failed startups and from late rows that could not be merged.
     pub failures: Vec<String>,
     finals: BTreeMap<u64, Record>,
     trace: u64,
     steps: u64,
 }
 
-/// A fingerprint of everything a value's debug text names.
+/// Hashes a value's `Debug` output.
 fn fingerprint(value: &impl std::fmt::Debug) -> u64 {
     struct Sink(xxhash_rust::xxh3::Xxh3);
     impl std::fmt::Write for Sink {
@@ -189,19 +189,19 @@ fn fingerprint(value: &impl std::fmt::Debug) -> u64 {
         }
     }
     let mut sink = Sink(xxhash_rust::xxh3::Xxh3::new());
-    // The sink takes everything, so only a `Debug` that fails by itself could fail, and ours do not.
+    // The sink never fails, and neither do our `Debug` implementations.
     let _ = std::fmt::Write::write_fmt(&mut sink, format_args!("{value:?}"));
     sink.0.digest()
 }
 
-/// A fingerprint of who says what kind of thing to whom, and at which clock value and store sequence.
+/// Hashes only a message's endpoints, kind, clock value and store sequence.
 fn brief(envelope: &Envelope, to: NodeId) -> u64 {
     let ends = u64::from(envelope.from.0) << 16 | u64::from(to.0);
     let kind = xxhash_rust::xxh3::xxh3_64(envelope.message.name().as_bytes());
     envelope.hlc.0 ^ envelope.store_sequence.rotate_left(40) ^ ends ^ kind
 }
 
-/// About how many bytes a message is: what matters are the entries that it carries.
+/// Estimates a message's size in bytes, which is dominated by its log entries.
 fn size(message: &Message) -> u64 {
     const REST: u64 = 150;
     let entries = |run: &Run| run.entries.iter().map(|it| it.len() as u64).sum::<u64>();
@@ -214,7 +214,7 @@ fn size(message: &Message) -> u64 {
 }
 
 impl World {
-    /// A world in which everything is about to start.
+    /// Creates a world whose nodes and clients are about to start.
     #[must_use]
     pub fn new(seed: u64, profile: Profile, rules: Rules) -> World {
         World::with_sizes(seed, profile, rules, Sizes::default())
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    /// Plans something.
+    /// Schedules an event.
     pub fn after(&mut self, delay_us: u64, todo: Todo) {
         let number = self.next_todo;
         self.next_todo += 1;
@@ -334,7 +334,7 @@ impl World {
         self.todos.insert(number, todo);
     }
 
-    /// Lets everything happen up to a moment.
+    /// Executes all events up to a time.
     pub fn run_until(&mut self, until_us: u64) {
         while let Some(Reverse((at, number))) = self.queue.peek().copied()
             && at <= until_us
@@ -369,7 +369,7 @@ impl World {
             Todo::Strike(among) => self.strike(among),
             Todo::Drawn(action) => self.do_drawn(action),
             Todo::Restart(node) => self.restart(node),
-            // Nobody gets a connection to a node that is down.
+            // A node that is down accepts no connections.
             Todo::Link(_, peer, true)
                 if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
             Todo::Link(node, peer, true) if !self.network.connects(node, peer) => {
@@ -403,7 +403,7 @@ impl World {
         }
     }
 
-    /// Feeds an event to a replica that is up, and plans what follows.
+    /// Passes an event to a running replica, and schedules the resulting events.
     pub fn feed(&mut self, id: NodeId, event: Event) {
         self.note_copy(id, &event);
         let now = self.now_us;
@@ -469,14 +469,14 @@ impl World {
             self.invariants.accepted(&self.topology, id, row, vote);
         }
         let mut effects = said.effects;
-        // A node that begins anew says nothing after that.
+        // Handle `Outdated` last, because it stops the node.
         effects.sort_by_key(|it| matches!(it, Effect::Outdated(_)));
         for effect in effects {
             self.leave(id, effect);
         }
     }
 
-    /// An effect leaves its node.
+    /// Executes an effect that leaves its node.
     fn leave(&mut self, from: NodeId, effect: Effect) {
         match effect {
             Effect::Send { to, envelope } => self.transmit(from, to, envelope),
@@ -508,8 +508,8 @@ impl World {
         }
     }
 
-    /// What a node's hybrid clock may show at most: how far its own wall clock or a majority of them was ever ahead, the bound, and
-    /// what its starts had reserved.
+    /// Returns the upper bound of a node's hybrid clock. It adds to the true time the largest lead of the node's own wall clock or
+    /// of a majority, the allowed skew, and the reserves of the node's startups.
     fn clock_ms_max(&mut self, node: NodeId) -> u64 {
         self.look_at_clocks();
         let now_ms = EPOCH_MS + self.now_us / 1000;
@@ -519,7 +519,7 @@ impl World {
         })
     }
 
-    /// Remembers how far the wall clocks are ahead, each and a majority of them, if they never were farther.
+    /// Updates the largest lead of each wall clock, and of a majority of the wall clocks.
     pub fn look_at_clocks(&mut self) {
         let now_us = self.now_us;
         let mut ahead = |id| {
@@ -543,7 +543,7 @@ impl World {
         if let Message::Heartbeat(heartbeat) = &envelope.message
             && self.profile.stays_connected
         {
-            // What it wrote before the last roster of its set is in a log of its own.
+            // With several replicas, the node's writes from before its replica set's last roster are in one extra log.
             let unanswered = self.nodes.get(&from).map_or(0, |node| node.unanswered)
                 + usize::from(self.profile.replicas > 1);
             self.invariants
@@ -565,7 +565,7 @@ impl World {
         };
         let now = self.now_us;
         let mut arrivals = self.network.arrivals(&mut self.random, now, parcel);
-        // No chance is drawn in other shapes: their seeds go on to stand for the runs that they were.
+        // Other shapes draw no random number here, so that their seeds keep their runs.
         let stragglers = self.profile.stragglers;
         if stragglers > 0 && !arrivals.is_empty() && self.random.chance(stragglers) {
             arrivals.push(self.random.below(STRAGGLER_US_MAX));
@@ -584,7 +584,7 @@ impl World {
             .wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// A fingerprint of everything that was said, when.
+    /// Returns a fingerprint of all messages and replies, with their times.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.trace
@@ -611,7 +611,7 @@ impl World {
         }
     }
 
-    /// Breaks the links between two nodes and lets them stand again soon; both ends are told.
+    /// Breaks the links between two nodes and soon reconnects them. Both ends are notified.
     pub fn drop_link(&mut self, a: NodeId, b: NodeId) {
         let broken = self.random.between(1_000, LINK_BROKEN_US);
         for (from, to) in [(a, b), (b, a)].into_iter().filter(|_| a != b) {
@@ -663,13 +663,13 @@ impl World {
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {
-            // Later than anybody was told of the crash: links break before they stand again.
+            // Reconnect only after the peer has learned of the crash, so that the link goes down before it comes up.
             self.after(50_000, Todo::Link(id, peer, true));
             self.after(LINK_BROKEN_US, Todo::Link(peer, id, true));
         }
     }
 
-    /// Everything heals, every node comes back.
+    /// Heals all faults and restarts all nodes that are down.
     pub fn heal(&mut self) {
         self.network.calm();
         self.end_faults();
@@ -706,7 +706,7 @@ impl World {
         let Profile { mix, recipe, .. } = self.profile;
         let (random, generator) = (&mut self.random, &mut self.generator);
         let process = &mut self.processes[index];
-        // Whoever asks a node is connected to it, and was greeted by its present start.
+        // The client is connected to its node, so it has the clock value from the current process's handshake.
         let greeted = self.nodes.get(&process.node).map(|node| node.greeted);
         process.issued = process.issued.max(greeted.unwrap_or_default());
         let intend = |random: &mut Random| generator.next(random, &recipe, mix);
@@ -822,7 +822,7 @@ impl World {
         self.after(think, Todo::Act(index));
     }
 
-    /// The number of the operation in flight of everybody who asked this node.
+    /// Returns the number of each operation in flight at this node, and whether it is a write.
     #[must_use]
     pub fn asked(&self, id: NodeId) -> Vec<(u64, bool)> {
         let asks = self.processes.iter().filter(|process| process.node == id);
@@ -843,7 +843,7 @@ impl World {
         self.sizes.shards
     }
 
-    /// The cluster.
+    /// Returns the newest topology.
     #[must_use]
     pub fn topology(&self) -> &Topology {
         &self.topology

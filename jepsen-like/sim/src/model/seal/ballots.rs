@@ -9,39 +9,40 @@ use super::world::{Body, NodeAndWriter, PerNode, ReplicaState, Stage, World, pla
 /// Steps after which an attempt that has not ended may be replaced.
 pub(super) const ATTEMPT_STEPS: u64 = 60;
 
-/// A clock value, and whose it is. Every writer begins in the term of the lowest one.
+/// A clock value and the node that chose it. Every writer starts in the term of the lowest ballot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Ballot(u64, usize);
 
-/// What a replica keeps of one writer's ballots.
+/// A replica's ballot state for one writer's log.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Seal {
     promised: Ballot,
-    /// That under which the entries are held that are not applied.
+    /// The ballot under which the replica holds its unapplied entries.
     accepted: Ballot,
-    /// The newest one of the writer itself that is known to be chosen.
+    /// The newest of the writer's own ballots that is known to be chosen.
     pub(super) term: Ballot,
-    /// The stage in which one was seen chosen. Of a peer's log: the replica vouches for that peer.
+    /// The rebalancing stage in which the replica saw a ballot chosen. For a peer's log, `Some` means that the replica vouches
+    /// for the peer.
     pub(super) chosen_in: Option<Stage>,
 }
 
 impl Seal {
-    /// Whether entries of the term are taken.
+    /// Returns whether the replica accepts entries of the current term.
     pub(super) fn is_open(&self) -> bool {
         self.promised == self.term
     }
 }
 
-/// A log as far as it is held, or is to be.
+/// The entries of a log that a replica holds or is asked to accept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tail {
     accepted: Ballot,
-    /// The newest term of which it may have entries.
+    /// The newest term to which the entries may belong.
     term: Ballot,
     entries: Vec<Entry>,
 }
 
-/// What is said about a ballot.
+/// A message about a ballot.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Prepare,
@@ -56,15 +57,15 @@ pub(super) enum Step {
 pub(super) struct Attempt {
     ballot: Ballot,
     begun: u64,
-    /// Of those that have promised, whether they are blank.
+    /// For each replica that has promised, whether it is blank.
     promised: PerNode<Option<bool>>,
-    /// What counts of what they hold.
+    /// The tail selected from the promises so far.
     tail: Tail,
-    /// Who has accepted that, once it is asked for.
+    /// The replicas that have accepted the tail, or `None` before the accept phase.
     accepted: Option<PerNode<bool>>,
 }
 
-/// What a replica answers.
+/// The acceptor's side.
 impl World {
     fn has_say(&self, (me, writer): NodeAndWriter) -> bool {
         writer < self.writers(me) && (writer == me || self.commits(me, me))
@@ -107,7 +108,8 @@ impl World {
         }
     }
 
-    /// Promises a ballot, unless a higher one is promised. Who promises one of the writer itself vouches for it no more.
+    /// Promises a ballot, unless a higher ballot was promised. A replica that promises the writer's own ballot stops vouching
+    /// for the writer.
     pub(super) fn promise(&mut self, (me, writer): NodeAndWriter, ballot: Ballot) -> bool {
         let ends_word = ballot.1 == writer && !self.breaks(Mutant::VouchesAfterPromise);
         let seal = &mut self.nodes[me].seals[writer];
@@ -118,7 +120,7 @@ impl World {
         ballot == seal.promised
     }
 
-    /// What is told with a promise. The writer itself knows what is committed, and names no more.
+    /// Builds a promise. The writer knows which entries are committed, and reports only those.
     fn promised(&self, at @ (me, writer): NodeAndWriter) -> Step {
         let Seal { accepted, term, .. } = self.nodes[me].seals[writer];
         let log = &self.nodes[me].logs[writer];
@@ -140,7 +142,7 @@ impl World {
         self.send(at, to, Body::Seal(ballot, Step::Refused { promised }));
     }
 
-    /// A ballot is known to be chosen. What is held under a lower one may be void, and goes.
+    /// Records that a ballot is chosen. Drops unapplied entries held under a lower ballot, because they may be void.
     pub(super) fn know_chosen(&mut self, (me, writer): NodeAndWriter, chosen: Ballot) {
         let keeps_void = self.breaks(Mutant::VoidKept);
         let node = &mut self.nodes[me];
@@ -154,7 +156,7 @@ impl World {
         }
     }
 
-    /// Appends what is lacking of a tail. As in the core, what is held is not compared with it.
+    /// Appends the missing entries of a tail. As in the core, existing entries are not compared with the tail.
     fn take_tail(&mut self, at: NodeAndWriter, tail: &Tail) {
         self.know_chosen(at, tail.term);
         let held = &mut self.nodes[at.0].logs[at.1].entries;
@@ -162,15 +164,15 @@ impl World {
     }
 }
 
-/// One attempt.
+/// The proposer's side.
 impl World {
-    /// Whether a log has yet to be sealed under both sets of stage joint.
+    /// Returns whether a log must still be sealed by both replica sets of the joint stage.
     pub(super) fn lacks_joint_seal(&self, (me, writer): NodeAndWriter) -> bool {
         let node = &self.nodes[me];
         node.stage == Stage::Joint && node.seals[writer].chosen_in != Some(Stage::Joint)
     }
 
-    /// Begins what is due about a writer, which may be taken for dead.
+    /// Starts a seal of a writer's log if one is needed. `is_gone` means that the writer is suspected of having failed.
     pub(super) fn look_after(&mut self, at @ (me, writer): NodeAndWriter, is_gone: bool) {
         let (node, seal) = (&self.nodes[me], self.nodes[me].seals[writer]);
         let is_due = match (writer == me, is_gone) {
@@ -185,7 +187,7 @@ impl World {
             return;
         }
         if writer != me && !is_gone {
-            // The writer is back, and may not know that it needs a term.
+            // The writer is back, and may not know that it needs a new term.
             return self.refuse(at, writer, Ballot::default());
         }
         let ballot = Ballot(self.tick(me), me);
@@ -229,7 +231,7 @@ impl World {
             let remembers = |it| promised[place(it)] == Some(false);
             let is_covered = self.committers(at.0).are_covered(answered, remembers);
             if (is_covered || self.breaks(Mutant::SealsAlone)) && self.promise(at, ballot) {
-                // A writer that has lost nothing holds every tail that can count.
+                // A writer that has not lost data already holds every tail that can be selected.
                 if at.0 != at.1 || !self.votes(at.0) {
                     self.take_tail(at, tail);
                 }
@@ -240,7 +242,7 @@ impl World {
             }
         }
         self.nodes[at.0].attempts[at.1] = Some(attempt);
-        // The writer is not asked to accept: it does when that makes its ballot chosen.
+        // The writer gets no accept request. It accepts when its own acceptance makes its ballot chosen.
         self.on_accepted(at, at.1, ballot);
     }
 
@@ -269,7 +271,8 @@ impl World {
         self.write_rest_again(me, end);
     }
 
-    /// A replica has promised another ballot. Where that is above its term the writer needs a new one; else it tells that one.
+    /// Handles a rejection. If the other replica promised a ballot above the writer's term, the writer needs a new term.
+    /// Otherwise the writer announces its current term.
     fn on_refused(
         &mut self,
         at @ (me, writer): NodeAndWriter,
@@ -289,14 +292,15 @@ impl World {
     }
 }
 
-/// After a loss.
+/// Recovery from a lost disk.
 impl World {
-    /// A node that has lost its disk refuses all ballots so far, and votes again when it is blank of no log.
+    /// Advances the recovery of a node that lost its disk. It rejects all earlier ballots, and votes again once it is no
+    /// longer blank for any log.
     pub(super) fn come_back(&mut self, me: usize) {
         let is_blank = |writer| self.has_say((me, writer)) && self.is_blank((me, writer));
         match self.nodes[me].standing {
             ReplicaState::Lost => {
-                // The core waits until its wall clock is past whatever any clock can have shown.
+                // The core instead waits until its wall clock exceeds every value that any clock can have reached.
                 self.nodes[me].clock = self.latest_clock();
                 let promised = match self.breaks(Mutant::ForgetsPromises) {
                     true => Ballot::default(),

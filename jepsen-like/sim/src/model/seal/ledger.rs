@@ -21,15 +21,15 @@ pub(super) const SESSIONS: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// Each writer's log, as far as anybody has shown it.
+    /// The prefix of each writer's log that any node has exposed.
     pub(super) committed: PerNode<Vec<Entry>>,
-    /// The highest closed timestamp that anybody has believed of each writer.
+    /// The highest closed timestamp that any node has accepted for each writer.
     closed: PerNode<u64>,
     /// The token of each session, and how far it has seen each log.
     sessions: [(u64, PerNode<usize>); SESSIONS],
-    /// How often each path was taken, to see that schedules get there.
+    /// How often each path was taken, to verify the coverage of the schedules.
     pub(super) paths: BTreeMap<&'static str, u64>,
-    /// The first one.
+    /// The first violation.
     pub(super) violation: Option<String>,
 }
 
@@ -42,7 +42,7 @@ impl Ledger {
         self.violation.get_or_insert(what);
     }
 
-    /// A node applies an entry behind `seq` others.
+    /// Records that a node applies an entry at the position `seq`.
     pub(super) fn shown(&mut self, (me, writer): NodeAndWriter, seq: usize, entry: Entry) {
         let (log, closed) = (&mut self.committed[writer], self.closed[writer]);
         let is_same = |it: &Entry| it.write == entry.write;
@@ -57,7 +57,7 @@ impl Ledger {
         self.violated(what);
     }
 
-    /// A node that has applied so many entries of a log believes that they are all up to `closed`.
+    /// Records that a node believes its `applied` entries of a log to be complete up to the timestamp `closed`.
     pub(super) fn closed(&mut self, (me, writer): NodeAndWriter, applied: usize, closed: u64) {
         self.closed[writer] = self.closed[writer].max(closed);
         let mut lacking = self.committed[writer].iter().skip(applied);
@@ -67,7 +67,7 @@ impl Ledger {
         }
     }
 
-    /// The write that a log ends with is acknowledged to its session.
+    /// Records that the write ending at the log position `end` was acknowledged to its session.
     pub(super) fn answered(&mut self, writer: usize, end: usize, entry: Entry) {
         let (token, seen) = &mut self.sessions[entry.write % SESSIONS];
         (*token, seen[writer]) = (entry.clock.max(*token), end.max(seen[writer]));
@@ -78,7 +78,7 @@ impl Ledger {
         self.sessions[session].0
     }
 
-    /// A session is shown what a node has applied.
+    /// Records that a session reads a node's applied entries.
     pub(super) fn read(&mut self, me: usize, session: usize, logs: &PerNode<Log>) {
         let (token, seen) = &mut self.sessions[session];
         let goes_back = logs.iter().zip(*seen).any(|(log, end)| log.applied < end);
@@ -93,7 +93,8 @@ impl Ledger {
 }
 
 impl World {
-    /// A node is about to show a log up to `end`: what nobody has shown yet has to outlast the loss of any minority.
+    /// Checks, before a node exposes a log up to `end`, that the newly exposed entries would survive the loss of any
+    /// minority.
     pub(super) fn judge_holders(&mut self, (me, writer): NodeAndWriter, end: usize) {
         let entry = |node: usize, seq| self.nodes[node].logs[writer].entries.get(seq);
         let is_held = |seq: &usize| {

@@ -7,7 +7,7 @@ use super::world::{Body, NodeAndWriter, Stage, World, place};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
-    /// Which write of the schedule it is, wherever it stands.
+    /// Identifies the write, regardless of its position in the log.
     pub(super) write: usize,
     pub(super) clock: u64,
 }
@@ -16,12 +16,12 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) entries: Vec<Entry>,
-    /// So many are known to be committed, and are shown.
+    /// The number of entries that are known to be committed, and are visible.
     pub(super) applied: usize,
 }
 
 impl Log {
-    /// Takes out what lies behind `end` and is not applied.
+    /// Removes and returns the unapplied entries after `end`.
     pub(super) fn cut(&mut self, end: usize) -> Vec<Entry> {
         let end = end.clamp(self.applied, self.entries.len());
         self.entries.split_off(end)
@@ -29,7 +29,7 @@ impl Log {
 }
 
 impl World {
-    /// A client writes at a node, if that serves the shard.
+    /// Handles a client's write at a node, if the node serves the shard.
     pub(super) fn write(&mut self, me: usize) {
         let serving = &self.sets[usize::from(self.nodes[me].stage == Stage::Moved)];
         if self.votes(me) && serving.iter().any(|it| place(*it) == me) {
@@ -44,7 +44,7 @@ impl World {
         self.nodes[me].seals[me].is_open() || self.breaks(Mutant::CommitsBetweenTerms)
     }
 
-    /// A writer sends its region what is not committed, unless it is between two terms.
+    /// Sends a writer's uncommitted entries to its region, unless the writer is between terms.
     pub(super) fn push(&mut self, me: usize) {
         self.commit_held(me);
         let (log, term) = (&self.nodes[me].logs[me], self.nodes[me].seals[me].term);
@@ -80,7 +80,8 @@ impl World {
         self.acknowledge(at);
     }
 
-    /// Logs entries that follow the `first` ones without a gap, over whatever is not applied there, and applies up to `committed`.
+    /// Stores consecutive entries from the position `first`, overwriting unapplied entries, and then applies the log up to
+    /// `committed`.
     pub(super) fn take_run(
         &mut self,
         at: NodeAndWriter,
@@ -99,7 +100,7 @@ impl World {
         self.apply(at, committed);
     }
 
-    /// Shows what is held of a log up to `end`. The writer answers its clients.
+    /// Applies the stored entries of a log up to `end`. The writer also answers its waiting clients.
     pub(super) fn apply(&mut self, at @ (me, writer): NodeAndWriter, end: usize) {
         self.judge_holders(at, end);
         let node = &mut self.nodes[me];
@@ -157,7 +158,7 @@ impl World {
         }
     }
 
-    /// Sends what is applied of a log, and up to when that is all.
+    /// Sends a log's applied entries and its closed timestamp.
     pub(super) fn ship(&mut self, at @ (me, writer): NodeAndWriter, to: usize) {
         let closed = self.closed_timestamp(at);
         let log = &self.nodes[me].logs[writer];
@@ -178,7 +179,7 @@ impl World {
         self.nodes[me].relayed[writer] = self.nodes[me].relayed[writer].max(closed);
     }
 
-    /// A writer begins a term behind `end`: what lay behind that it writes again, with new clock values.
+    /// Begins a writer's new term after `end`, and rewrites the later entries with new clock values.
     pub(super) fn write_rest_again(&mut self, me: usize, end: usize) {
         self.apply((me, me), end);
         self.nodes[me].acknowledged.fill(0);

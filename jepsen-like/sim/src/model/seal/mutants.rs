@@ -2,7 +2,7 @@
 
 use hansa_consistency::mutants::Mutant;
 
-/// The model can leave out each of them, in every build, and has to notice.
+/// The mutants that the model must detect. The model can enable them in every build.
 pub const MUTANTS: &[Mutant] = &[
     Mutant::CommittedAlone,
     Mutant::OldSeals,

@@ -17,13 +17,13 @@ use super::ledger::{Ledger, SESSIONS};
 use super::world::{Body, Message, PerNode, ReplicaState, Stage, World, place};
 use crate::model::trace::Trace;
 
-/// Steps with faults.
+/// The number of steps with faults.
 const STEPS: u64 = 800;
 
-/// In quiet all has to be well after every node has done all its duties so often.
+/// After the faults stop, the cluster must recover within this many rounds of every node's background work.
 const QUIET_ROUNDS: usize = 10;
 
-/// The old and the new replicas. Together they are the first nodes, the old ones first.
+/// Pairs of an old and a new replica set. The sets use the lowest node numbers, with the old replicas first.
 const SETS: [[&[u16]; 2]; 12] = [
     [&[0, 1], &[0, 1]],
     [&[0, 1, 2], &[0, 1, 2]],
@@ -43,16 +43,17 @@ struct Schedule {
     world: World,
     random: Random,
     network: VecDeque<Message>,
-    /// Messages that come much later.
+    /// Messages that are delayed for a long time.
     held_back: Vec<Message>,
-    /// Nodes hear each other if they are on the same side.
+    /// Each node's side of the network partition.
     sides: PerNode<bool>,
     is_down: PerNode<bool>,
-    /// The stage that is decided.
+    /// The latest decided stage of the rebalancing.
     stage: Stage,
-    /// The writer that most writes and suspicions are about: what is rare needs several of them in one log.
+    /// The writer that most writes and suspicions target, because rare cases need several of them on one log.
     busy: usize,
-    /// Per thousand: messages that go astray, and looks at a writer that take it for dead.
+    /// The probabilities, in thousandths, that a message is lost or delayed, and that a writer is suspected of having
+    /// failed.
     astray: u64,
     suspicion: u64,
 }
@@ -85,7 +86,7 @@ pub(super) fn run(seed: u64, broken: Option<Mutant>, readable: bool) -> (Ledger,
     (schedule.world.ledger, schedule.world.trace)
 }
 
-/// With faults.
+/// The phase with faults.
 impl Schedule {
     fn below(&mut self, bound: usize) -> usize {
         self.random.below(bound as u64) as usize
@@ -113,7 +114,7 @@ impl Schedule {
                     continue;
                 }
             }
-            // Heartbeats are so many that they would crowd out the rest.
+            // Delay fewer heartbeats, because they would crowd out the other messages.
             let is_heartbeat = matches!(message.body, Body::Heartbeat(_));
             if self.random.chance(if is_heartbeat { 100 } else { 500 }) {
                 self.held_back.push(message);
@@ -161,7 +162,7 @@ impl Schedule {
         }
     }
 
-    /// Whether the nodes that are not `lacking` and have their data are a majority of both sets.
+    /// Returns whether the nodes that have their data and are not `lacking` form a majority of both sets.
     fn can_spare(&self, lacking: impl Fn(usize) -> bool) -> bool {
         let is_there = |it| !lacking(place(it)) && self.world.votes(place(it));
         Committers::new(self.world.sets.clone()).reached(is_there)
@@ -176,7 +177,7 @@ impl Schedule {
             }
             2 if self.can_spare(|it| it == me) => {
                 self.note(me, "loses its disk");
-                // The clock stays: it tells `come_back` how far the lost store's had come.
+                // Keep the clock, so that `come_back` knows how far the lost store's clock had advanced.
                 let node = &mut self.world.nodes[me];
                 let lost = std::mem::take(node);
                 (node.clock, node.standing) = (lost.clock, ReplicaState::Lost);
@@ -188,7 +189,8 @@ impl Schedule {
         }
     }
 
-    /// A node hears of the present stage, and reports when it has done it. The next one begins when all have.
+    /// Lets a node learn the current stage and report its completion. The next stage begins when all nodes have
+    /// reported.
     fn go_on_moving(&mut self, me: usize) {
         let world = &mut self.world;
         world.learn_stage(me, self.stage);
@@ -209,7 +211,7 @@ impl Schedule {
     }
 }
 
-/// In quiet.
+/// The fault-free phase.
 impl Schedule {
     fn quiet(&mut self) {
         if !self.can_spare(|it| self.is_down[it]) {
@@ -234,7 +236,7 @@ impl Schedule {
         self.world.ledger.violation = self.world.ledger.violation.take().or(amiss);
     }
 
-    /// Delivers all that is under way, and all answers.
+    /// Delivers messages until none remain.
     fn drain(&mut self) {
         self.network.extend(self.world.sent.drain(..));
         while let Some(message) = self.network.pop_front() {
@@ -243,7 +245,8 @@ impl Schedule {
         }
     }
 
-    /// Only those are taken for dead that are, or have lost data. What a peer is ahead in is pulled.
+    /// Runs a node's background work. It pulls missing entries from peers, and suspects only writers that are down or
+    /// have lost data.
     fn do_duties(&mut self, me: usize, live: &[usize]) {
         self.world.learn_stage(me, self.stage);
         self.world.come_back(me);
@@ -260,7 +263,7 @@ impl Schedule {
         self.drain();
     }
 
-    /// What is not well yet at a node, where a session comes with this token.
+    /// Describes why a node has not recovered yet, for a session with this token.
     fn amiss_at(&mut self, me: usize, token: u64) -> Option<String> {
         let (writers, world) = (self.world.writers(me), &mut self.world);
         let (node, committed) = (&world.nodes[me], &world.ledger.committed);

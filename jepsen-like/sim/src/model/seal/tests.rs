@@ -16,7 +16,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn every_broken_rule_is_noticed_in_a_schedule_that_is_clean_with_it() {
+fn every_mutant_is_detected_by_a_schedule_that_passes_without_it() {
     for mutant in MUTANTS.iter().copied() {
         let violation = run(20_000, 1, Some(mutant)).violation;
         let violation = violation.unwrap_or_else(|| panic!("{mutant:?} is not noticed"));

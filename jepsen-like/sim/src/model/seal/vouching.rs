@@ -9,14 +9,15 @@ use super::world::{Body, NodeAndWriter, PerNode, Replica, World, place};
 #[derive(Clone, Debug)]
 pub(super) struct Heartbeat {
     votes: bool,
-    /// The end of the sender's own log, and of those for whose writers it vouches.
+    /// The end of the sender's own log, and of each log whose writer the sender vouches for.
     ends: PerNode<Option<usize>>,
 }
 
-/// What a node has of one peer's heartbeats.
+/// A node's state from one peer's heartbeats.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Peer {
-    /// The clock of the one read last. It counts when the stated ends are applied, and until then `before` does.
+    /// The clock of the latest heartbeat received. It takes effect once the stated log ends are applied. Until then, `before`
+    /// applies.
     newest: u64,
     before: u64,
     stated: PerNode<usize>,
@@ -24,7 +25,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Up to when the peer's word counts at a node that holds these logs.
+    /// Returns the time up to which the peer's heartbeats are valid at a node with these logs.
     fn known(&self, logs: &PerNode<Log>) -> u64 {
         let mut ends = logs.iter().zip(self.stated);
         match ends.all(|(log, end)| log.applied >= end) {
@@ -33,7 +34,7 @@ impl Peer {
         }
     }
 
-    /// What is left of it after a restart.
+    /// Returns the part of this state that survives a restart.
     pub(super) fn stored(&self, logs: &PerNode<Log>) -> Peer {
         Peer {
             newest: self.known(logs),
@@ -64,7 +65,7 @@ impl World {
         let Replica { logs, peers, .. } = &mut self.nodes[me];
         let peer = &mut peers[from];
         peer.before = peer.known(logs);
-        // The ends of a heartbeat that was overtaken, and its word for others, hold at its own clock only.
+        // A heartbeat may arrive out of order. Its log ends and its vouching are valid only at its own clock.
         if beat.votes && !overtaken_believed {
             (peer.before, peer.newest) = (peer.before.min(clock), clock);
         }
@@ -74,18 +75,18 @@ impl World {
         for (writer, end) in beat.ends.into_iter().enumerate() {
             peer.vouches_for[writer] = end.is_some() && writer != from && beat.votes;
             if let Some(end) = end.filter(|_| !over_gaps) {
-                // A log may have ended before what was stated of it. Who has lost data takes nothing back.
+                // A log may end earlier than previously stated, but a node that lost its data cannot retract a stated end.
                 let kept = if beat.votes { 0 } else { peer.stated[writer] };
                 peer.stated[writer] = end.max(kept);
             }
         }
-        // The ledger judges whatever the node might tell a session now.
+        // Let the ledger check every closed timestamp that the node could now use for a session.
         for writer in (0..self.writers(me)).filter(|it| beat.ends[*it].is_some()) {
             self.closed_timestamp((me, writer));
         }
     }
 
-    /// Up to when a majority has vouched for a writer, with ends that are applied here.
+    /// Returns the time up to which a majority has vouched for a writer, with log ends that this node has applied.
     fn vouched_timestamp(&self, (me, writer): NodeAndWriter) -> Option<u64> {
         let node = &self.nodes[me];
         let words: PerNode<Option<u64>> = std::array::from_fn(|by| {
@@ -106,7 +107,8 @@ impl World {
         }
     }
 
-    /// Up to which clock value a node believes to have applied all that a writer will ever commit. The ledger holds it to that.
+    /// Returns the clock value up to which a node believes it has applied everything that a writer will ever commit. The ledger
+    /// checks this belief.
     pub(super) fn closed_timestamp(&mut self, at @ (me, writer): NodeAndWriter) -> u64 {
         let (node, log) = (&self.nodes[me], &self.nodes[me].logs[writer]);
         let closed = if writer != me {
@@ -126,7 +128,7 @@ impl World {
         closed
     }
 
-    /// A session reads at a node, if that believes to have all that its token names.
+    /// Serves a session's read at a node, if the node's closed timestamps cover the session's token.
     pub(super) fn read(&mut self, me: usize, session: usize) {
         let token = self.ledger.token(session);
         self.nodes[me].clock = self.nodes[me].clock.max(token);

@@ -10,13 +10,13 @@ use super::logs::{Entry, Log};
 use super::vouching::{Heartbeat, Peer};
 use crate::model::trace::Trace;
 
-/// The most nodes of a schedule. The last one of each is of another region, and only reads.
+/// The maximum number of nodes. The last node of each schedule is in another region, and only reads.
 pub(super) const NODES: usize = 7;
 
-/// Something for each node.
+/// One value per node.
 pub(super) type PerNode<T> = [T; NODES];
 
-/// How far the shard has moved. One that does not move stays in the first stage.
+/// The stage of the shard's rebalancing. A shard that is not rebalanced stays in the first stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum Stage {
     #[default]
@@ -32,11 +32,12 @@ pub(super) enum ReplicaState {
     Voting,
     /// It has lost its disk, and takes no part in seals.
     Lost,
-    /// It takes part again, and is blank of each log until it has accepted this ballot or a later one.
+    /// It takes part again, but is *blank* for each log until it has accepted this ballot or a later one: it does not remember its
+    /// votes.
     Blank(Ballot),
 }
 
-/// One node. Its logs, seals and attempts are by writer.
+/// One node. Its logs, seals and attempts are indexed by writer.
 #[derive(Default)]
 pub(super) struct Replica {
     pub(super) logs: PerNode<Log>,
@@ -45,7 +46,7 @@ pub(super) struct Replica {
     /// The closed timestamp of each writer that came with pulled entries.
     pub(super) relayed: PerNode<u64>,
     pub(super) peers: PerNode<Peer>,
-    /// How far each peer has said that it holds this node's log.
+    /// The length of this node's log that each peer has acknowledged.
     pub(super) acknowledged: PerNode<usize>,
     /// The writes whose clients wait here.
     pub(super) waiting: Vec<usize>,
@@ -54,14 +55,14 @@ pub(super) struct Replica {
     pub(super) standing: ReplicaState,
 }
 
-/// What is said about a writer's log.
+/// A message about a writer's log.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
-    /// Entries of this term, behind so many that are committed.
+    /// A term, the number of committed entries, and the entries that follow them.
     Append(Ballot, usize, Vec<Entry>),
-    /// So many entries of this term are held.
+    /// A term, and the number of entries that the sender holds.
     Acknowledge(Ballot, usize),
-    /// So many entries of this term are committed.
+    /// A term, and the number of committed entries.
     Committed(Ballot, usize),
     Pull,
     /// All that the sender has applied, and its closed timestamp.
@@ -85,23 +86,23 @@ pub(super) type NodeAndWriter = (usize, usize);
 
 pub(super) struct World {
     pub(super) nodes: Vec<Replica>,
-    /// The replicas of the region before a move and after it.
+    /// The region's replicas before and after the rebalancing.
     pub(super) sets: [Vec<NodeId>; 2],
-    /// By stage.
+    /// Indexed by stage.
     committers: [Committers; 3],
-    /// What was sent, and is not in the network yet.
+    /// Sent messages that have not entered the network yet.
     pub(super) sent: Vec<Message>,
     /// The step of the schedule, and by how much each wall clock is ahead of it.
     pub(super) now: u64,
     pub(super) skews: PerNode<u64>,
-    /// How long each writer's log was when the writer had done stage joint.
+    /// The length of each writer's log when the writer completed the joint stage.
     pub(super) joint_ends: PerNode<Option<usize>>,
     broken: Option<Mutant>,
     pub(super) ledger: Ledger,
     pub(super) trace: Trace,
 }
 
-/// The place of a node in [`PerNode`].
+/// Returns a node's index in [`PerNode`].
 pub(super) fn place(node: NodeId) -> usize {
     usize::from(node.0)
 }
@@ -129,17 +130,17 @@ impl World {
         self.broken == Some(rule)
     }
 
-    /// Who commits entries, as far as a node knows.
+    /// Returns the replicas that commit entries, according to a node's current stage.
     pub(super) fn committers(&self, me: usize) -> &Committers {
         &self.committers[self.nodes[me].stage as usize]
     }
 
-    /// Whether `node` is one of them.
+    /// Returns whether `node` is a committer, according to `me`.
     pub(super) fn commits(&self, me: usize, node: usize) -> bool {
         self.committers(me).has(NodeId(node as u16))
     }
 
-    /// How many nodes may have written, as far as one knows: they are the first ones.
+    /// Returns the number of nodes that may have written, according to `me`. These nodes have the lowest numbers.
     pub(super) fn writers(&self, me: usize) -> usize {
         match self.nodes[me].stage {
             Stage::Learning => self.sets[0].len(),
@@ -174,7 +175,7 @@ impl World {
         });
     }
 
-    /// Sends to all that commit, but for the writer.
+    /// Sends a message to all committers except the writer.
     pub(super) fn send_to_region(&mut self, at @ (me, writer): NodeAndWriter, body: &Body) {
         for to in 0..self.nodes.len() {
             if to != writer && self.commits(me, to) {
@@ -202,7 +203,8 @@ impl World {
         }
     }
 
-    /// A node hears of a stage. By the end of stage joint it has fetched what each writer had logged when that had done the stage.
+    /// Lets a node learn of a stage. When the joint stage ends, the node has fetched each writer's log up to the point at which
+    /// the writer completed that stage.
     pub(super) fn learn_stage(&mut self, me: usize, stage: Stage) {
         let node = &mut self.nodes[me];
         if stage <= node.stage {
@@ -220,7 +222,7 @@ impl World {
         }
     }
 
-    /// A node forgets what is not on its disk.
+    /// Discards a node's volatile state.
     pub(super) fn crash(&mut self, me: usize) {
         let (forgets_seals, votes) = (self.breaks(Mutant::SealNotDurable), self.votes(me));
         let node = &mut self.nodes[me];

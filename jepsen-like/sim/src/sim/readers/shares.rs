@@ -13,13 +13,13 @@ use super::feeds::Feeds;
 use super::{Surroundings, store};
 use crate::sim::node::Node;
 
-/// Reads after which the nodes have to end at the same times: a node that serves clients gives up then.
+/// The maximum number of reads for the nodes to agree on a page's end times. A real node also gives up after this many.
 const ROUNDS: usize = 6;
 
 pub(super) struct Shares<'a>(Vec<(&'a Node, Resolved, Filter)>);
 
 impl<'a> Shares<'a> {
-    /// `None` where they lack a shard, or not all that they have is durable.
+    /// Assigns the shards to nodes. Returns `None` if a shard is not available on any node without unsynced writes.
     pub(super) fn of(
         world: &'a Surroundings<'_>,
         at: NodeId,
@@ -75,7 +75,7 @@ impl<'a> Shares<'a> {
         self.0.iter().all(|it| cursor.is_covered(&it.1))
     }
 
-    /// `None` where they come to no common times.
+    /// Reads one page. Returns `None` if the nodes do not agree on its end times.
     pub(super) fn read(
         &self,
         feeds: &mut Feeds,

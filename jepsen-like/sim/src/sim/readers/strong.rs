@@ -29,9 +29,9 @@ pub(super) struct StrongReader {
     at: NodeId,
     waited: u32,
     cursor: Option<Cursor>,
-    /// It met a loss or too short a history, and has stopped.
+    /// Whether the reader has stopped because of lost writes or an insufficient history.
     has_gap: bool,
-    /// The last version of each row since it went back, and the newest ever.
+    /// The last version of each row since the reader last went back, and the newest version ever delivered.
     last: BTreeMap<Row, Bytes>,
     newest: BTreeMap<Row, Bytes>,
     /// The newest strong write of each row that was acknowledged.
@@ -81,7 +81,7 @@ impl StrongReader {
         }
     }
 
-    /// Whether there is more, or `None` where nothing was told.
+    /// Reads one page. Returns whether more changes are available, or `None` if no page was delivered.
     fn read_once(
         &mut self,
         world: &Surroundings<'_>,
@@ -126,7 +126,7 @@ impl StrongReader {
         Some(page.more)
     }
 
-    /// All is quiet: it reads to the end. Returns all that was violated.
+    /// Reads to the end of the idle cluster, and returns all violations.
     pub(super) fn finish(
         mut self,
         world: &Surroundings<'_>,

@@ -27,7 +27,7 @@ fn done(history: &History, op: Op) -> impl Iterator<Item = (usize, &Record)> {
 }
 
 #[test]
-fn scans_go_over_pages_and_shards_and_tell_what_is_there() {
+fn scans_return_rows_across_pages_and_shards() {
     let history = calm(Workload::Scan, Levels::Session);
     let longest = |of: fn(&str) -> bool| {
         let scans = done(&history, Op::Scan);
@@ -54,7 +54,7 @@ fn batches_are_answered_at_every_level() {
     }
 }
 
-/// What a broken scan would record: it forgets a row that its session wrote.
+/// Emulates a broken scan by removing a row that its session wrote.
 #[test]
 fn a_scan_that_forgets_a_row_is_caught() {
     let mut history = calm(Workload::Scan, Levels::Session);
@@ -117,7 +117,7 @@ fn page(keys: &[&str], next: Option<&'static [u8]>) -> Answer {
 }
 
 #[test]
-fn a_row_that_comes_twice_is_noted_and_pages_are_worth_the_worst() {
+fn duplicate_row_is_recorded_and_pages_combine_to_the_weakest_receipt() {
     let mut scan = walk("registers/k/");
     assert_eq!(scan.begin(|| 7).len(), 1);
     let first = page(&["k/a0", "k/a1"], Some(b"x"));
@@ -136,7 +136,7 @@ fn a_row_that_comes_twice_is_noted_and_pages_are_worth_the_worst() {
 }
 
 #[test]
-fn one_refusal_refuses_a_batch() {
+fn one_rejected_request_fails_a_batch() {
     let mut record = Record::invoked(1, Op::BatchGet, "registers/", Asked::Session, 1);
     let keys = ["registers/a", "registers/b"].map(|key| (key.to_owned(), Held::default()));
     record.value = Some(Datum::Rows(keys.into()));

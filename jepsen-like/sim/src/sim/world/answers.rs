@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Takes an answer for the operation of a process; gives what it comes to, once it is whole.
+    /// Processes a reply to a client's operation. Returns the combined result once the operation is complete.
     pub(super) fn put_together(
         &mut self,
         index: usize,
@@ -82,7 +82,7 @@ impl World {
                 self.next_op += 1;
                 let part = self.next_op;
                 self.open.insert(part, index);
-                // Between pages the answer goes to the client, and the client asks again.
+                // Between pages, the reply travels to the client and the next request travels back.
                 let delay = if by_client { 2 * CLIENT_US } else { 0 };
                 self.after(delay, Todo::Ask(node, part, request));
             }
@@ -91,7 +91,7 @@ impl World {
         None
     }
 
-    /// Ends the operation of a process: whatever of it is still under way is of no interest any more.
+    /// Ends a client's operation. Replies to its pending requests are then ignored.
     pub(super) fn close(&mut self, index: usize) -> Option<Open> {
         self.open.retain(|_, of| *of != index);
         self.processes[index].open.take()
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// Watches who decided a strong operation, and the version that a weak read of one register showed.
+    /// Checks the quorum of a strong operation, and the version that a non-strong register read returned.
     pub(super) fn watch(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
         self.watch_fences(open, result);
         if let (Asked::One(request), Ok(reply)) = (&open.asked, result)

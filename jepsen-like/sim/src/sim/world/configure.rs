@@ -15,10 +15,11 @@ use hansa_jepsen_check::workload::keyspaces;
 use super::{Todo, World};
 use crate::sim::profile::Profile;
 
-/// For so long a node tries to have a proposal decided.
+/// How long a node tries to get a proposal decided.
 pub(super) const PROPOSED_FOR: Duration = Duration::from_secs(3);
 
-/// So long after its start or upgrade a cluster tries to begin its configuration, again and again, as a node's services do.
+/// The delay after startup or an upgrade before a cluster tries to create its first configuration, and between attempts. Real
+/// nodes also retry this.
 pub(super) const BEGUN_AFTER_US: u64 = 1_000_000;
 
 /// The cluster of a run, with all its keyspaces.
@@ -39,8 +40,8 @@ pub(super) fn topology(profile: &Profile, shards: u16) -> Topology {
         mixing: Mixing::StrongWins,
         ttl: None,
     };
-    // Where nothing else is used than registers, counters and sets, nothing else is there: what a seed stands for does not
-    // depend on what further types there are.
+    // Add the further keyspaces only if the workload uses them, so that adding a data type does not change the runs of existing
+    // seeds.
     let used = match profile.recipe.keyspaces().len() {
         keyspaces::FIRST => &keyspaces::ALL[..keyspaces::FIRST],
         _ => &keyspaces::ALL[..],
@@ -64,7 +65,7 @@ pub(super) fn topology(profile: &Profile, shards: u16) -> Topology {
 }
 
 impl World {
-    /// What the nodes start with.
+    /// Returns the topology with which the nodes start.
     pub(super) fn topology_of_files(&self) -> Arc<Topology> {
         match self.profile.configure_us > 0 || self.profile.adds_keyspaces {
             true => self.with_keyspaces(1),
@@ -78,8 +79,8 @@ impl World {
         Arc::new(topology)
     }
 
-    /// Some node proposes a version that no other proposal equals, now and then with a keyspace more. After the load that goes on
-    /// until all keyspaces are there.
+    /// Lets a random node propose a unique configuration, which sometimes adds a keyspace. After the load, proposals continue
+    /// until all keyspaces exist.
     pub(super) fn configure(&mut self) {
         let is_over = self.now_us >= self.load_until_us;
         if self.profile.configure_us == 0 {
@@ -117,7 +118,8 @@ impl World {
         self.feed(node.id, Event::Propose(proposal));
     }
 
-    /// The first node proposes a first version that leaves the topology to the files, until it knows one or the load is over.
+    /// Lets the first node propose an initial configuration that keeps the files' topology. Repeats until the node has a
+    /// configuration or the load ends.
     fn begin_configuration(&mut self, is_over: bool) {
         let Some(node) = self.nodes.values().next().filter(|_| !is_over) else {
             return;
@@ -143,7 +145,7 @@ impl World {
         known.is_some_and(|it| it.topology == self.topology)
     }
 
-    /// Whether all nodes know the same configuration, and that has all keyspaces.
+    /// Returns whether all nodes have the same configuration, and it includes all keyspaces.
     pub(super) fn is_configured(&self, statuses: &[Status]) -> bool {
         let same = |it: &Status| it.configuration == statuses[0].configuration;
         self.profile.configure_us == 0 || statuses.iter().all(|it| self.is_complete(it) && same(it))

@@ -11,19 +11,20 @@ use super::{FINAL_PROCESS, World};
 use crate::sim::node::Node;
 use crate::sim::{client, stores};
 
-/// Whether a node does not vote again because others lost their data, too.
+/// Returns whether a node cannot vote again because other nodes also lost their data.
 pub(in crate::sim) fn too_many_lost(status: &replica::Status) -> bool {
     matches!(status.obstacle, Some(Obstacle::TooManyLost(_)))
 }
 
 impl World {
-    /// Whether all replicas of every shard show equal digests, none still fetches what it lost or looks for entries that
-    /// another one told of, and no voter holds an accepted value that is still to be settled, or an entry that is still to
-    /// be committed: either may take effect yet, whoever gave it up.
+    /// Returns whether the replicas of every shard have equal digests and no pending work. No replica may be refilling or
+    /// behind a peer. No voter may hold an unsettled value or an uncommitted entry, because either can still take effect
+    /// after its client gave up.
     #[must_use]
     pub fn converged(&self) -> bool {
         let statuses = self.statuses();
-        // Where too many lost data to vote again, what they told of before is waited for.
+        // If too many nodes lost data to vote again, the entries that they reported earlier never arrive, so ignore those
+        // peers.
         let hopeless = statuses.iter().any(too_many_lost);
         let quiet = |it: &replica::Status| {
             let mut peers = it.peers.iter().filter(|peer| !(peer.lost && hopeless));
@@ -57,7 +58,7 @@ impl World {
         }
     }
 
-    /// What every node that is up says of itself.
+    /// Returns the status of every running node.
     #[must_use]
     pub fn statuses(&self) -> Vec<replica::Status> {
         let now = self.now_us;
@@ -110,7 +111,7 @@ impl World {
         self.read_at_end(record, request, id);
     }
 
-    /// Asks a node after everything healed; the answer goes into the history.
+    /// Sends a request to a node after healing, and records the reply in the history.
     pub fn read_at_end(&mut self, mut record: Record, request: Request, id: NodeId) {
         self.next_op += 1;
         let number = self.next_op;
@@ -119,13 +120,13 @@ impl World {
         self.ask(id, number, request);
     }
 
-    /// Reads at the end that are not answered yet.
+    /// Returns the number of final reads without a reply.
     #[must_use]
     pub fn reads_at_end(&self) -> usize {
         self.finals.len()
     }
 
-    /// Records every read at the end that is not answered yet as failed.
+    /// Records every final read without a reply as failed.
     pub fn give_up_reads_at_end(&mut self) {
         for (_, mut record) in std::mem::take(&mut self.finals) {
             record.complete_ns = Some(self.now_ns());

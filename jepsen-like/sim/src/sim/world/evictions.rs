@@ -15,18 +15,19 @@ use hansa_jepsen_check::nemesis::Action;
 use super::{Todo, World};
 use crate::sim::node::Merging;
 
-/// How often the nodes of a region that is away are killed, permille of the operator's turns.
+/// The probability that the unreachable region's nodes are killed, in permille per operator turn.
 const KILLED: u64 = 20;
-/// How often the operator changes nothing while a region is evicted, permille of its turns: a move holds collections up.
+/// The probability that the operator changes nothing during an eviction, in permille per turn. Rebalancing would delay tombstone
+/// collection.
 const LEFT_ALONE: u64 = 900;
-/// How long a node takes at most to put its store aside and open a new one, microseconds.
+/// The maximum time for a node to set its store aside and open a new one, in microseconds.
 const RENEWAL_US_MAX: u64 = 300_000;
-/// How long it pauses at most before it hands in late rows, or those again that were refused, microseconds.
+/// The maximum pause before a node submits late rows or retries rejected rows, in microseconds.
 const MERGE_US_MAX: u64 = 1_000_000;
 
 impl World {
-    /// The operator asks some node to evict the region that is away until then, if that is still to do; whether no change is to be
-    /// proposed instead. Nothing is evicted while data moves.
+    /// Lets the operator request the eviction of the region that is unreachable until `until_us`, unless it is already evicted or
+    /// rebalancing is in progress. Returns whether to skip the next topology change.
     pub(super) fn evict(&mut self, away: &BTreeSet<NodeId>, until_us: u64) -> bool {
         if self.random.chance(KILLED) {
             for node in away.iter().map(|it| it.0.into()) {
@@ -51,7 +52,7 @@ impl World {
         stands && (is_due || asked.region == region || self.random.chance(LEFT_ALONE))
     }
 
-    /// A node stops, puts its outdated store aside, and starts on a new one.
+    /// Stops a node, sets its outdated store aside, and restarts it with a new store.
     pub(super) fn renew(&mut self, id: NodeId, eviction: Eviction) {
         if self.nodes.get(&id).is_none_or(|it| it.replica.is_none()) {
             return;
@@ -69,7 +70,7 @@ impl World {
         self.after(takes_us, Todo::Restart(id));
     }
 
-    /// Once a node votes it hands in the late rows of its oldest outdated store, and so on until none is left.
+    /// Submits the late rows of a node's outdated stores, oldest store first, once the node votes.
     pub(super) fn merge_late(&mut self, id: NodeId, life: u64) {
         let Some(node) = self.nodes.get_mut(&id).filter(|it| it.life == life) else {
             return;
@@ -108,7 +109,7 @@ impl World {
         self.after(pause_us, Todo::MergeLate(id, life));
     }
 
-    /// Takes an answer, if it is that to a late row.
+    /// Processes a reply if it belongs to the merge of a late row.
     pub(super) fn late_answered(&mut self, number: u64, result: &Result<Reply, Refusal>) {
         let mut rows = self
             .nodes
@@ -128,7 +129,7 @@ impl World {
         }
     }
 
-    /// Whether every evicted node has begun anew, and has merged in all that it had.
+    /// Returns whether every evicted node has a new store and has merged all its late rows.
     pub(super) fn has_renewed(&self, statuses: &[Status]) -> bool {
         let mut peers = statuses.iter().flat_map(|it| &it.peers);
         !self.profile.evicts

@@ -26,42 +26,42 @@ use crate::sim::disk::LostEntry;
 use crate::sim::network::CUT;
 use crate::sim::node::{Damage, Node};
 
-/// So many regions there may be.
+/// The maximum number of regions.
 const REGIONS_MAX: u64 = 5;
-/// So many nodes a region may get.
+/// The maximum number of nodes per region.
 const NODES_MAX: usize = 5;
-/// So many faults at most are drawn for the moment of a seal.
+/// The maximum number of extra faults during a seal.
 const SEAL_FAULTS_MAX: u64 = 8;
-/// Bytes a second that a move may be held to; 0 for the default. The rows of a run are some ten thousand.
+/// The rate limits for a move in bytes per second, with 0 for the default. A run has tens of thousands of bytes of rows.
 const RATES: [u64; 3] = [0, 0, 20_000];
-/// Nobody is away before the first version may be decided, which takes all; microseconds of the run.
+/// The earliest start of an absence, in microseconds. It leaves time to decide the first configuration, which needs all nodes.
 const FIRST_AWAY_US: u64 = 3_000_000;
-/// How long nodes are away at least and at most, and how long all are there, microseconds.
+/// The ranges for the duration of an absence, and for the time between absences, in microseconds.
 const AWAY_US: (u64, u64) = (7_000_000, 22_000_000);
 const BACK_US: (u64, u64) = (100_000, 6_000_000);
-/// So often a change is drawn again that needs a node which is away.
+/// The maximum number of attempts to draw a change that does not need an absent node.
 const DRAWS_FOR_ABSENT: usize = 20;
 
-/// What the world knows of moves.
+/// The simulator's state for topology changes.
 #[derive(Debug, Default)]
 pub(super) struct Moves {
     /// The newest configuration that any node knows.
     newest: Option<Arc<Configuration>>,
-    /// What each node keeps beside its store.
+    /// The copy of the configuration that each node keeps outside its store.
     copies: BTreeMap<NodeId, Arc<Configuration>>,
-    /// Who has dialled whom in its present start.
+    /// The pairs of a node and a peer that it has dialed since its last startup.
     dialled: BTreeSet<(NodeId, NodeId)>,
     given_up: BTreeSet<NodeId>,
     /// The numbers of removed nodes, each with the first version without the node and the time of that version in microseconds.
     released: BTreeMap<NodeId, (u64, u64)>,
     /// Until when the last proposal may be tried again.
     proposed_until_us: u64,
-    /// The nodes that are away on purpose, and until when they are, or nobody is.
+    /// The nodes that are deliberately cut off, possibly none, and the time at which this set changes.
     away: (BTreeSet<NodeId>, u64),
 }
 
 impl World {
-    /// Some node proposes a change, or takes back the one under way. After the load the nodes that have left are stopped.
+    /// Lets a random node propose a change, or roll back the change in progress. After the load, stops the removed nodes.
     pub(super) fn propose_move(&mut self) {
         let every = self.profile.move_us;
         let next_us = self.random.between(every / 10, 2 * every);
@@ -83,7 +83,7 @@ impl World {
         let before = known.as_ref().map(|it| it.topology.clone());
         let before = before.unwrap_or_else(|| self.topology_of_files());
         let under_way = known.as_ref().and_then(|it| it.moves.under_way.as_ref());
-        // It takes seconds until a move does without somebody: it is left alone meanwhile, as a rule.
+        // A move takes seconds to continue without an absent node, so it is rarely disturbed during that time.
         let away = &self.moves.away.0;
         let goes_on = |it: &Arc<Configuration>| it.moves.without(&before, away, 0).is_some();
         let rarely = match !away.is_empty() && known.as_ref().is_some_and(goes_on) {
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Keeps some nodes away, and evicts their region where the shape does; whether no change is to be proposed now.
+    /// Keeps some nodes cut off, and evicts their region if the profile has evictions. Returns whether to skip the next change.
     fn see_to_absent(&mut self) -> bool {
         self.keep_some_away();
         let (away, until_us) = self.moves.away.clone();
@@ -145,7 +145,7 @@ impl World {
         !self.profile.adds_keyspaces || count == Some(self.files.keyspaces.len())
     }
 
-    /// The next topology. While nodes are away, as a rule one that can be reached without them.
+    /// Draws the next topology. During an absence, prefers a topology that can be reached without the absent nodes.
     fn draw_topology(&mut self, before: &Topology) -> Topology {
         let mut next = self.draw_change(before);
         for _ in 0..DRAWS_FOR_ABSENT {
@@ -175,9 +175,9 @@ impl World {
         }
     }
 
-    /// In turn everything heals, and a region or one node is cut off. Some others may still hear it.
+    /// Alternates between healing everything and cutting off a region or a node. Some nodes may still receive its messages.
     fn keep_some_away(&mut self) {
-        // Nothing is evicted while data moves, so as a rule a region that is to be evicted goes away between two moves.
+        // Eviction is not possible during a move, so the region to evict is usually cut off between two moves.
         let newest = self.moves.newest.as_ref();
         let moves = newest.is_none_or(|it| it.moves.under_way.is_some());
         let waits =
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// A node has learned a configuration: it dials its new peers, and those that are new in it are started.
+    /// Handles a node's new configuration: the node dials its new peers, and newly added nodes are started.
     pub(super) fn follow_configuration(&mut self, id: NodeId) {
         let node = self.nodes.get(&id).filter(|_| self.profile.move_us > 0);
         let status = node.and_then(|it| Some(it.replica.as_ref()?.status(it.now(self.now_us))));
@@ -266,7 +266,7 @@ impl World {
         self.moves.newest = Some(known);
     }
 
-    /// A seal takes milliseconds, which faults drawn over a whole run would seldom meet.
+    /// Schedules extra faults during a seal. A seal takes only milliseconds, so regular faults would rarely hit it.
     fn strike_seals(&mut self, known: &Configuration) {
         let under_way = known.moves.under_way.as_ref();
         let Some(it) = under_way.filter(|it| it.stage == Stage::Moved) else {
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// The configuration with which a node starts: its copy, or on an empty disk what its peers tell it.
+    /// Returns the configuration with which a node starts: its own copy or, if its disk is empty, the configuration from its peers.
     pub(super) fn configuration_at_start(&mut self, id: NodeId) -> Option<Arc<Configuration>> {
         self.moves.dialled.retain(|(node, _)| *node != id);
         let node = self.nodes.get(&id)?;
@@ -296,8 +296,8 @@ impl World {
         }
     }
 
-    /// Stops them when a node that stays knows that the move has ended, as an operator does. What only a node that was given up
-    /// holds is lost.
+    /// Stops the removed nodes once a member knows that the move has ended, as an operator would. Data that only a force-removed
+    /// node holds is lost.
     fn stop_former_nodes(&mut self) {
         let newest = self.moves.newest.as_ref();
         let ended = newest.filter(|it| it.moves.under_way.is_none());
@@ -323,7 +323,8 @@ impl World {
         }
     }
 
-    /// A disk lost these entries, which had been durable on it. A new replica's copy is none yet: the move may be taken back.
+    /// Records that a disk lost these durable entries. Copies on a new replica do not count yet, because the move may be rolled
+    /// back.
     pub fn lose(&mut self, id: NodeId, lost: Vec<LostEntry>) {
         let keeps = |node, shard| {
             self.moves.newest.as_ref().is_none_or(|it| {
@@ -335,7 +336,7 @@ impl World {
         self.losses.struck((&self.nodes, keeps), id, lost, now_ns);
     }
 
-    /// A node has put a store with these entries aside. Those are late that no other region has in a store that counts.
+    /// Records that a node set aside a store with these entries. An entry is late if no other region has it in a current store.
     pub(super) fn put_aside(&mut self, id: NodeId, entries: Vec<LostEntry>) {
         let region = |node| self.nodes.get(&node).map(|it| it.region);
         let keeps = |node, _| region(node) != region(id);
@@ -344,7 +345,7 @@ impl World {
             .struck((&self.nodes, keeps), id, entries, self.now_us * 1000);
     }
 
-    /// Whether the last move has ended everywhere and left nothing behind, and no other one is about to begin.
+    /// Returns whether the last move has ended and been cleaned up on all nodes, and no further move is about to begin.
     pub(super) fn has_moved(&self, statuses: &[Status]) -> bool {
         let newest = &self.moves.newest;
         let is_done = |it: &Status| {
@@ -360,14 +361,14 @@ impl World {
         self.profile.move_us == 0 || (stands && is_last && statuses.iter().all(is_done))
     }
 
-    /// Whether a node is to have the rows of a shard.
+    /// Returns whether a node should store a shard.
     pub(super) fn is_to_hold(&self, node: NodeId, shard: ShardId) -> bool {
         let replicas = self.topology.replicas(shard);
         self.profile.move_us == 0 || replicas.values().any(|it| it.contains(&node))
     }
 }
 
-/// A topology in which one or two things are otherwise. Each keyspace stays in two regions at least.
+/// Returns a topology with a few random changes. Each keyspace stays in at least two regions.
 fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
     let mut next = before.clone();
     let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
@@ -410,7 +411,7 @@ fn changed(before: &Topology, replicas: u16, random: &mut Random) -> Topology {
     }
 }
 
-/// The same in which some regions have become read-only for some keyspaces, or have ceased to be. Two vote on each.
+/// Randomly switches regions between read-only and voting for each keyspace. Each keyspace keeps at least two voting regions.
 fn with_other_roles(mut next: Topology, random: &mut Random) -> Topology {
     let mut read_only = BTreeSet::new();
     for (id, keyspace) in (0..).map(KeyspaceId).zip(&next.keyspaces) {
@@ -426,7 +427,7 @@ fn with_other_roles(mut next: Topology, random: &mut Random) -> Topology {
     next
 }
 
-/// A topology in which one region has other nodes, or keyspaces have another number of replicas.
+/// Returns a topology in which one region has different nodes, or a keyspace has a different number of replicas.
 fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
     let mut next = before.clone();
     let mut fresh = ((before.nodes().count() + before.former.len()) as u16..).map(NodeId);
@@ -451,8 +452,8 @@ fn with_other_sets(before: &Topology, random: &mut Random) -> Topology {
     next
 }
 
-/// Whether each region votes on a keyspace with two others. Else nobody vouches for a node that restarts while another has lost its
-/// store, and only an operator brings them back.
+/// Returns whether each region votes on some keyspace together with two other regions. Otherwise no node can vouch for a node that
+/// restarts while another has lost its store, and only an operator can recover them.
 fn has_witnesses(topology: &Topology) -> bool {
     let keyspaces = (0..topology.keyspaces.len() as u16).map(KeyspaceId);
     let wide = keyspaces.filter(|id| topology.voting_regions(*id).count() > 2);
@@ -473,7 +474,7 @@ fn toggle(regions: &mut Vec<RegionId>, region: RegionId) {
     }
 }
 
-/// The same, in which all nodes that `before` knows and it has not are former ones.
+/// Returns `next`, with every node that `before` knows and `next` lacks listed as a former node.
 fn with_former(mut next: Topology, before: &Topology) -> Topology {
     let known = before.nodes().chain(before.former.keys().copied());
     let former = known.filter(|it| !next.has(*it));

@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Notes a write that readers have to be told.
+    /// Records an acknowledged write that the readers must receive.
     pub(super) fn show_readers(&mut self, open: &Open, result: &Result<Reply, Refusal>) {
         if let (Asked::One(request), Ok(reply)) = (&open.asked, result)
             && let (Some(row), Answer::Written { etag, .. }) =
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Lets readers read to the end, once all replicas are equal. Returns what they were promised in vain.
+    /// Lets the readers read to the end after the replicas have converged, and returns the violations.
     pub fn finish_readers(&mut self) -> Vec<String> {
         if self.readers.is_some() {
             self.run_until(self.now_us + RESOLVED_WITHIN_US);
