@@ -52,7 +52,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(12);
 const NEXT_VERSION: &str = "HANSA_NEXT_VERSION";
 
 /// The exit code of a node that found its data damaged and does not serve it.
-const REFUSES_DATA: i32 = 3;
+const EXIT_DAMAGED_DATA: i32 = 3;
 
 /// A node's process, if it is running, and the faults that affect the node.
 #[derive(Default)]
@@ -68,7 +68,7 @@ struct Node {
     /// Whether its disk is faulty now.
     faulty: bool,
     /// Whether the disk was faulty at any time since startup, so that the node may be unable to make everything durable.
-    doubted: bool,
+    had_faulty_disk: bool,
     /// Whether a sync failure was injected since startup, so that the node may reject writes until it restarts.
     unsynced: bool,
     /// Whether the disk was faulty at startup, so that the node may fail to start.
@@ -349,15 +349,15 @@ impl Cluster {
             };
             slot.process = None;
             slot.paused = false;
-            if slot.harmed && !slot.rebuilt && status.code() == Some(REFUSES_DATA) {
+            if slot.harmed && !slot.rebuilt && status.code() == Some(EXIT_DAMAGED_DATA) {
                 slot.rebuilt = true;
                 self.spawn(node, true).map_err(failed)?;
                 continue;
             }
-            if slot.ill && status.code() == Some(REFUSES_DATA) {
+            if slot.ill && status.code() == Some(EXIT_DAMAGED_DATA) {
                 slot.waits = true;
                 let faulty = slot.faulty;
-                self.disk_is(node, faulty)?;
+                self.set_disk_faulty(node, faulty)?;
                 continue;
             }
             let name = self.spec.node_name(node);
@@ -374,17 +374,17 @@ impl Cluster {
         if let Err(refused) = self.look() {
             self.deaths.push(refused.to_string());
         }
-        self.look_for_panics();
+        self.collect_panics();
         std::mem::take(&mut self.deaths)
     }
 
     /// Reports a panicked thread as a bug, even if the process keeps running. Nodes with a damaged disk are exempt, because
     /// storage engines may panic on such a disk and the node guards against that.
-    fn look_for_panics(&mut self) {
+    fn collect_panics(&mut self) {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let name = self.spec.node_name(index);
             let panics = self.files.panics(&name, &mut node.searched);
-            if !(node.harmed || node.doubted) {
+            if !(node.harmed || node.had_faulty_disk) {
                 let told = panics.iter().map(|line| format!("{name} panicked: {line}"));
                 self.deaths.extend(told);
             }
@@ -404,10 +404,10 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             if let Some(process) = self.nodes[node].process.take() {
                 let ended = process.wait_or_kill(STOP_WITHIN).await;
-                wrong.extend(self.misbehaved(node, ended));
+                wrong.extend(self.incorrect_exit(node, ended));
             }
         }
-        self.look_for_panics();
+        self.collect_panics();
         wrong.append(&mut self.deaths);
         wrong.extend(self.network.stop().await);
         wrong
@@ -415,13 +415,14 @@ impl Cluster {
 
     /// Describes an incorrect exit after SIGTERM. The documented exit code is 0, but a node whose data or disk was damaged may
     /// also exit with the code for damaged data.
-    fn misbehaved(&self, node: NodeIndex, ended: Termination) -> Option<String> {
+    fn incorrect_exit(&self, node: NodeIndex, ended: Termination) -> Option<String> {
         let slot = &self.nodes[node];
         let how = match ended {
             Termination::Unheard => return None,
             Termination::Itself(status) if status.success() => return None,
             Termination::Itself(status)
-                if (slot.harmed || slot.doubted) && status.code() == Some(REFUSES_DATA) =>
+                if (slot.harmed || slot.had_faulty_disk)
+                    && status.code() == Some(EXIT_DAMAGED_DATA) =>
             {
                 return None;
             }
@@ -469,7 +470,7 @@ impl Cluster {
         }
         let slot = &mut self.nodes[node];
         slot.process = Some(process);
-        (slot.doubted, slot.ill, slot.waits) = (slot.faulty, slot.faulty, false);
+        (slot.had_faulty_disk, slot.ill, slot.waits) = (slot.faulty, slot.faulty, false);
         slot.unsynced &= slot.faulty;
         Ok(())
     }
@@ -492,7 +493,7 @@ impl Cluster {
     }
 
     /// Returns the node's disk if a kill also cuts its power.
-    fn cut_with_kills(&self, node: NodeIndex) -> Option<&Disk> {
+    fn disk_cut_by_kill(&self, node: NodeIndex) -> Option<&Disk> {
         let disk = self.disks.get(node);
         disk.filter(|_| self.spec.kills_cut_power)
     }
@@ -507,7 +508,7 @@ impl Cluster {
     }
 
     async fn kill(&mut self, node: NodeIndex) -> Result<Effect, Refused> {
-        if let Some(disk) = self.cut_with_kills(node) {
+        if let Some(disk) = self.disk_cut_by_kill(node) {
             disk.power_off();
         }
         let slot = &mut self.nodes[node];
@@ -527,7 +528,7 @@ impl Cluster {
         };
         process.terminate().await;
         let ended = process.wait_or_kill(STOP_WITHIN).await;
-        let wrong = self.misbehaved(node, ended);
+        let wrong = self.incorrect_exit(node, ended);
         self.deaths.extend(wrong);
         Ok(Effect::Changed)
     }
@@ -539,7 +540,7 @@ impl Cluster {
             // Two processes of one node with the same start number would be indistinguishable, so the clone must stop before
             // the node restarts.
             self.copies.end(node).await;
-            if let Some(disk) = self.cut_with_kills(node) {
+            if let Some(disk) = self.disk_cut_by_kill(node) {
                 disk.act_data(Data::DropUnsynced)?;
             }
             self.spawn(node, false).map_err(failed)?;
@@ -580,16 +581,16 @@ impl Cluster {
         own.act_disk(disk);
         self.nodes[node].unsynced |=
             matches!(disk, nemesis::Disk::FailSync | nemesis::Disk::FailSyncs);
-        self.disk_is(node, disk != nemesis::Disk::Healthy)?;
+        self.set_disk_faulty(node, disk != nemesis::Disk::Healthy)?;
         Ok(Effect::Changed)
     }
 
     /// Records whether a node's disk is faulty. A node that failed to start on the faulty disk is restarted when the disk is
     /// healthy, as an operator would do.
-    fn disk_is(&mut self, node: NodeIndex, faulty: bool) -> Result<(), Refused> {
+    fn set_disk_faulty(&mut self, node: NodeIndex, faulty: bool) -> Result<(), Refused> {
         let slot = &mut self.nodes[node];
         slot.faulty = faulty;
-        slot.doubted |= faulty;
+        slot.had_faulty_disk |= faulty;
         if slot.waits && !faulty {
             self.spawn(node, false).map_err(failed)?;
         }

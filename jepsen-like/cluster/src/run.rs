@@ -129,7 +129,7 @@ pub async fn run<T: Target>(
             Err(error) if course.played == 0 => return Err(error),
             Err(error) => {
                 // `cells` is never empty.
-                course.took(course.unplayed(&cells[0], &error), &mut told)?;
+                course.took(course.failed_start_round(&cells[0], &error), &mut told)?;
                 break;
             }
         };
@@ -211,7 +211,7 @@ impl RunState<'_> {
     }
 
     /// Returns the failed round for a cluster that did not start.
-    fn unplayed(&self, cell: &Cell, error: &anyhow::Error) -> Round {
+    fn failed_start_round(&self, cell: &Cell, error: &anyhow::Error) -> Round {
         // The actual layout is unknown, so use the layout of the previous round, which always exists.
         let layout = self.outcome.rounds.last().map(|round| round.layout);
         let layout = layout.unwrap_or(Layout {

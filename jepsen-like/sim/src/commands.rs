@@ -196,7 +196,7 @@ pub fn sim_focused(
 #[cfg(not(feature = "mutants"))]
 fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send + 'static> {
     let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
-    Ok(move |seed| run_whole(seed, shape, focus, readers))
+    Ok(move |seed| run_without_mutant(seed, shape, focus, readers))
 }
 
 /// Returns a function that runs one seed of a series.
@@ -209,12 +209,12 @@ fn runner(series: &Series) -> anyhow::Result<impl Fn(u64) -> Run + Clone + Send 
     };
     Ok(move |seed| match &candidate {
         Some(candidate) => candidate.run(seed, shape),
-        None => run_whole(seed, shape, focus, readers),
+        None => run_without_mutant(seed, shape, focus, readers),
     })
 }
 
 /// Runs one seed without a mutant.
-fn run_whole(seed: u64, shape: Option<Shape>, focus: Option<Focus>, readers: bool) -> Run {
+fn run_without_mutant(seed: u64, shape: Option<Shape>, focus: Option<Focus>, readers: bool) -> Run {
     sim::run_focused(seed, Rules::default(), shape, focus, |profile| {
         if readers {
             profile.add_readers();

@@ -24,7 +24,7 @@ const TURN: Duration = Duration::from_millis(100);
 
 /// How long a process may take to stop after SIGSTOP. A thread that is writing to a slow disk stops only after the
 /// write.
-const STAND_WITHIN: Duration = Duration::from_secs(5);
+const PAUSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The interval at which to poll whether a process has stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -148,10 +148,10 @@ impl Process {
     pub(crate) async fn pause(&mut self) -> Result<()> {
         self.unthrottle().await;
         signal(&self.handle, Signal::STOP);
-        let give_up = Instant::now() + STAND_WITHIN;
+        let give_up = Instant::now() + PAUSE_WITHIN;
         while !self.stands() && self.ended().is_none() {
             if Instant::now() >= give_up {
-                let seconds = STAND_WITHIN.as_secs();
+                let seconds = PAUSE_WITHIN.as_secs();
                 bail!("process {} did not pause within {seconds} s", self.id);
             }
             sleep(LOOK_EVERY).await;
@@ -366,7 +366,7 @@ mod tests {
             sleep(LOOK_EVERY).await;
         }
         process.terminate().await;
-        match process.wait_or_kill(STAND_WITHIN).await {
+        match process.wait_or_kill(PAUSE_WITHIN).await {
             Termination::Itself(status) => assert_eq!(status.code(), Some(7)),
             other => panic!("{other:?}"),
         }

@@ -102,7 +102,7 @@ async fn node_that_fails_to_start_on_a_faulty_disk_waits_for_healing() {
     let (mut cluster, folder) = cluster_of(script).await;
     cluster.act(Action::Stop(0)).await.unwrap();
     fs::write(folder.path().join("ill"), "").unwrap();
-    cluster.disk_is(0, true).unwrap();
+    cluster.set_disk_faulty(0, true).unwrap();
     cluster.act(Action::Start(0)).await.unwrap();
     soon("it does not end", || {
         let ended = cluster.process_id(0).is_none();
@@ -113,7 +113,7 @@ async fn node_that_fails_to_start_on_a_faulty_disk_waits_for_healing() {
     })
     .await;
     fs::remove_file(folder.path().join("ill")).unwrap();
-    cluster.disk_is(0, false).unwrap();
+    cluster.set_disk_faulty(0, false).unwrap();
     assert!(cluster.is_running(0), "it is started again");
     let began = || cluster.log_end(0).matches("ready").count() >= 2;
     soon("it does not begin", began).await;

@@ -7,7 +7,7 @@ use hansa_jepsen_check::nemesis::Layout;
 use super::escape::{short, text};
 use super::figures::Tally;
 use super::findings::{Case, is_undecided};
-use super::shown::{Selection, most_wrong_first};
+use super::shown::{Selection, by_priority};
 use super::{Gap, Histories, coverage, figures, findings, frame, rounds, words};
 use crate::run::{Outcome, Round};
 
@@ -21,7 +21,7 @@ const WORDS_MAX: usize = 1_000;
 const NAMED_MAX: usize = 12;
 
 /// The explanation for an item that is not shown in full.
-pub(super) const NO_ROOM: &str = "Omitted because the report reached its size limit.";
+pub(super) const SIZE_LIMIT_NOTE: &str = "Omitted because the report reached its size limit.";
 
 /// The output that accumulates as each round's history is read.
 struct RenderedRounds<'a> {
@@ -71,7 +71,7 @@ pub(super) fn render(
         tally: Tally::default(),
         unread: Vec::new(),
     };
-    for round in most_wrong_first(outcome) {
+    for round in by_priority(outcome) {
         written.take(round, histories);
     }
     let title = format!(
@@ -112,13 +112,14 @@ impl RenderedRounds<'_> {
                 let full = self.findings_room.fit(FINDINGS_BYTES_MAX, || {
                     findings::full(case, &history, &faults, self.replay)
                 });
-                let text = full.unwrap_or_else(|| findings::brief(case, NO_ROOM));
+                let text = full.unwrap_or_else(|| findings::brief(case, SIZE_LIMIT_NOTE));
                 self.findings.push(text);
             }
             let inside = self.rounds_room.fit(ROUNDS_BYTES_MAX, || {
                 rounds::inside(round, &self.shown, &history, &faults, &tally)
             });
-            let inside = inside.unwrap_or_else(|| rounds::without(round, &self.shown, NO_ROOM));
+            let inside =
+                inside.unwrap_or_else(|| rounds::without(round, &self.shown, SIZE_LIMIT_NOTE));
             self.line(round, &inside);
         }
         self.tally.add(tally);

@@ -21,7 +21,7 @@ pub(super) struct Selection {
 impl Selection {
     /// Selects the rounds and findings with the highest priority.
     pub(super) fn of(outcome: &Outcome) -> Selection {
-        let rounds = most_wrong_first(outcome);
+        let rounds = by_priority(outcome);
         let findings = rounds
             .iter()
             .flat_map(|round| (0..round.findings.len()).map(|at| (round.number, at)));
@@ -62,7 +62,7 @@ pub(super) fn finding_id(round: u32, at: usize) -> String {
 }
 
 /// Sorts the rounds by their priority for space on the page.
-pub(super) fn most_wrong_first(outcome: &Outcome) -> Vec<&Round> {
+pub(super) fn by_priority(outcome: &Outcome) -> Vec<&Round> {
     let mut rounds: Vec<&Round> = outcome.rounds.iter().collect();
     rounds.sort_by_key(|round| (round.is_clean(), round.number));
     rounds

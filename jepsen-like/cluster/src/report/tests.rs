@@ -307,7 +307,7 @@ fn large_report_stays_within_its_size_limit_and_shows_all_failures() {
     assert_eq!(page.matches("data:application/jsonl;base64,").count(), 2);
     assert_eq!(page.matches("<svg ").count(), 40 * 2 + 2);
     assert!(page.contains("install faketime"));
-    assert!(!page.contains(page::NO_ROOM));
+    assert!(!page.contains(page::SIZE_LIMIT_NOTE));
     // Save the report for manual inspection.
     if let Some(folder) = std::env::var_os("HANSA_REPORT_SAMPLE") {
         fs::write(Path::new(&folder).join(FILE), &page).unwrap();
@@ -435,7 +435,7 @@ fn report_stays_within_its_size_limit_with_many_failures() {
     }
     let page = page(&outcome(rounds), &[], &|_| Ok(history.clone()));
     assert!(page.len() < BYTES_MAX, "{} bytes", page.len());
-    assert!(page.contains(page::NO_ROOM));
+    assert!(page.contains(page::SIZE_LIMIT_NOTE));
     assert!(page.contains("400 of 400 rounds are not clean"));
     assert!(page.contains("100 more: see") && page.contains("250 more: see"));
 }

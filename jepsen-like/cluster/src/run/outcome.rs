@@ -27,7 +27,7 @@ pub const VERDICT: &str = "verdict.json";
 pub const GAPS_KEPT: usize = 8;
 
 /// The minimum number of attempts before a lack of successes counts as a finding.
-const FLOOR_ASKED: u64 = 30;
+const FLOOR_ATTEMPTS: u64 = 30;
 
 /// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,7 +168,7 @@ fn idle(figures: &[Figures]) -> Vec<Finding> {
     let asked = |it: &Figures| it.ok + it.failed + it.unknown;
     let never = figures
         .iter()
-        .filter(|it| it.ok == 0 && asked(it) >= FLOOR_ASKED);
+        .filter(|it| it.ok == 0 && asked(it) >= FLOOR_ATTEMPTS);
     never
         .map(|it| {
             Finding::new(

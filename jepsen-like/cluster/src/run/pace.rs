@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Options;
 
 /// The initial estimate of a round's overhead: healing, final reads, checking, and its share of the cluster's startup.
-const BESIDE: Duration = Duration::from_secs(2);
+const INITIAL_OVERHEAD: Duration = Duration::from_secs(2);
 /// A load is shortened by at most this factor.
 const SHORTEST: u32 = 4;
 /// Aim for this percentage of extra rounds, because later rounds may take longer than earlier ones.
@@ -42,7 +42,7 @@ impl Pace {
             return self.round;
         };
         let beside = match self.done {
-            0 => BESIDE,
+            0 => INITIAL_OVERHEAD,
             done => elapsed.saturating_sub(self.loads) / done,
         };
         let each = self.time.saturating_sub(elapsed) / missing;

@@ -67,7 +67,7 @@ const ELECTION_HEARTBEATS: u32 = 10;
 const REPLACE_WITHIN: Duration = Duration::from_secs(8);
 /// The time allowed for replacing a member after healing. etcd requires the other members to be connected for 5 s
 /// first.
-const REPLACE_AT_LAST_WITHIN: Duration = Duration::from_secs(30);
+const REPLACE_HEALED_WITHIN: Duration = Duration::from_secs(30);
 /// The longest election timeout that etcd accepts.
 const ELECTION_MAX: Duration = Duration::from_secs(50);
 
@@ -449,7 +449,7 @@ impl Target for EtcdTarget {
         let mut order: Vec<NodeIndex> = (0..self.members.len()).collect();
         order.sort_by_key(|node| self.members[*node].is_lost());
         for node in order {
-            self.start_member(node, REPLACE_AT_LAST_WITHIN).await?;
+            self.start_member(node, REPLACE_HEALED_WITHIN).await?;
         }
         Ok(())
     }

@@ -140,7 +140,7 @@ impl HansaTarget {
     async fn await_vote(&mut self, node: NodeIndex) -> Result<Effect, String> {
         let (patience, urls) = (PollDeadline::new(READY_WITHIN), urls(&self.cluster));
         let name = &self.seats[node].name;
-        while !self.admins.all_hear_vote(&urls, name).await {
+        while !self.admins.all_see_voting(&urls, name).await {
             patience.wait(&format!("not all hear {name} vote")).await?;
         }
         Ok(Effect::Nothing)

@@ -70,17 +70,17 @@ fn search(candidate: &Candidate, budget: u64) -> MutantRow {
     let is_named = |it: &Mutant| format!("{it:?}") == rule;
     let of_register = known.iter().map(|it| it.0).find(is_named);
     let of_seals = model::seal::MUTANTS.iter().copied().find(is_named);
-    let model = of_register.map(|it| ask_model(it, budget));
-    let model = model.or_else(|| of_seals.map(|it| ask_seal_model(it, budget)));
+    let model = of_register.map(|it| search_model(it, budget));
+    let model = model.or_else(|| of_seals.map(|it| search_seal_model(it, budget)));
     MutantRow {
         model,
-        simulator: (!candidate.is_scripted()).then(|| ask_simulator(candidate, budget)),
+        simulator: (!candidate.is_scripted()).then(|| search_simulator(candidate, budget)),
         processes: None,
         rule,
     }
 }
 
-fn ask_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
+fn search_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
     let begun = Instant::now();
     let found = candidate.catch(budget);
     let seconds = begun.elapsed().as_secs_f64();
@@ -110,7 +110,7 @@ fn ask_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
     }
 }
 
-fn ask_model(mutant: Mutant, budget: u64) -> MutantVerdict {
+fn search_model(mutant: Mutant, budget: u64) -> MutantVerdict {
     let begun = Instant::now();
     let found = model::catch(mutant, budget * SCHEDULES_PER_RUN);
     of_model(
@@ -121,7 +121,7 @@ fn ask_model(mutant: Mutant, budget: u64) -> MutantVerdict {
 }
 
 /// Searches for a mutant with the model of log sealing.
-fn ask_seal_model(mutant: Mutant, budget: u64) -> MutantVerdict {
+fn search_seal_model(mutant: Mutant, budget: u64) -> MutantVerdict {
     let begun = Instant::now();
     let report = model::seal::run(budget * SCHEDULES_PER_RUN, 1, Some(mutant));
     let found = report.violation.map(|it| (report.schedules, it.what));

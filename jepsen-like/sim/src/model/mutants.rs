@@ -162,12 +162,12 @@ pub fn catch(mutant: Mutant, budget: u64) -> Option<Caught> {
     {
         return Some(Caught { schedules: 1, what });
     }
-    catch_by_chance(mutant, budget)
+    catch_randomly(mutant, budget)
 }
 
 /// Like [`catch`], but only with random schedules.
 #[cfg(feature = "mutants")]
-pub(super) fn catch_by_chance(mutant: Mutant, budget: u64) -> Option<Caught> {
+pub(super) fn catch_randomly(mutant: Mutant, budget: u64) -> Option<Caught> {
     let options = super::ModelOptions {
         schedules: budget,
         rules: Rules::without(mutant),

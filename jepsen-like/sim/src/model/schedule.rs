@@ -44,7 +44,7 @@ pub(super) fn run(seed: u64, rules: Rules, readable: bool) -> Option<Outcome> {
 impl World {
     fn step(&mut self) {
         self.now += 1;
-        self.late_arrive(false);
+        self.release_delayed(false);
         let draw = self.random.below(1000);
         match draw {
             0..640 => self.deliver_some(),
@@ -108,7 +108,7 @@ impl World {
     /// Ends the faults, performs the final read, and runs all checks.
     pub(super) fn conclude(mut self) -> Outcome {
         if self.ledger.violation().is_none() {
-            self.look_at_the_end();
+            self.final_read();
             self.judge();
         }
         let calls = &self.history.calls;
@@ -128,12 +128,12 @@ impl World {
     }
 
     /// Heals all faults, abandons all other calls, and performs the final read.
-    fn look_at_the_end(&mut self) {
+    fn final_read(&mut self) {
         while self.readmission.is_some() {
             self.hand_over();
         }
         self.faulty = false;
-        self.late_arrive(true);
+        self.release_delayed(true);
         self.ship_all();
         for number in 0..PROPOSERS {
             let at = self.proposer(number);
@@ -150,14 +150,14 @@ impl World {
             self.now += 1;
             match self.random.below(10) {
                 0..7 => self.deliver_some(),
-                _ => self.timer_in_quiet(),
+                _ => self.fault_free_timer_step(),
             }
         }
         self.ledger
             .violated(|| "S8: a read in quiet was never answered".to_owned());
     }
 
-    fn timer_in_quiet(&mut self) {
+    fn fault_free_timer_step(&mut self) {
         let at = self.any_proposer();
         self.wake(at);
     }

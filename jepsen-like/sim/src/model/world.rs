@@ -249,7 +249,7 @@ impl World {
     }
 
     /// Lets some of the late messages arrive, or all.
-    pub(super) fn late_arrive(&mut self, all: bool) {
+    pub(super) fn release_delayed(&mut self, all: bool) {
         let mut at = 0;
         while at < self.late.len() {
             match all || self.random.chance(ARRIVES_PERMILLE) {

@@ -261,7 +261,7 @@ impl World {
     }
 
     /// Postpones an event if its node is paused or its throttled CPU is busy. Otherwise returns the event.
-    pub(super) fn unhindered(&mut self, todo: Todo) -> Option<Todo> {
+    pub(super) fn postpone_if_blocked(&mut self, todo: Todo) -> Option<Todo> {
         if !self.faults.hinders {
             return Some(todo);
         }

@@ -60,7 +60,7 @@ pub fn demand(world: &mut World) -> Vec<String> {
         }
     }
     if violations.is_empty() {
-        violations = take_what_is_left(world, &finals, process);
+        violations = withdraw_remainders(world, &finals, process);
     }
     if let Some(first) = violations.first_mut() {
         for status in world.statuses() {
@@ -81,7 +81,7 @@ fn wait(world: &mut World) {
 
 /// Waits until the shares are spread, and then withdraws the remainder of each quota, using the nodes in turn. Does nothing if a node does
 /// not vote, because its shares are unavailable.
-fn take_what_is_left(world: &mut World, finals: &[Record], mut process: u64) -> Vec<String> {
+fn withdraw_remainders(world: &mut World, finals: &[Record], mut process: u64) -> Vec<String> {
     let statuses = world.statuses();
     if statuses.iter().any(|it| it.standing != Standing::Voting) {
         return Vec::new();

@@ -34,7 +34,7 @@ pub const EPOCH_MS: u64 = 1_800_000_000_000;
 const SEQUENCE_EVERY_US: u64 = 100_000;
 /// How long a node's clock report stays valid at its peers, in microseconds: half a second in transit, plus the time until the node
 /// is considered silent.
-const WORD_COUNTS_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
+const CLOCK_REPORT_VALID_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
 
 /// The output of a step, which is released when its group is synced.
 #[derive(Debug)]
@@ -284,7 +284,7 @@ impl Node {
         self.ahead_ms_max = self.ahead_ms_max.max(ahead_ms);
         let lately = &mut self.ahead_lately;
         lately.retain(|(ms, until_us)| *ms > ahead_ms && *until_us >= now_us);
-        lately.push((ahead_ms, now_us + WORD_COUNTS_US));
+        lately.push((ahead_ms, now_us + CLOCK_REPORT_VALID_US));
         lately[0].0
     }
 

@@ -41,7 +41,7 @@ impl Drawn {
 
 impl World {
     /// Schedules the next fault on any node, after `after_us` plus a random pause.
-    pub(super) fn plan_strike(&mut self, after_us: u64) {
+    pub(super) fn schedule_fault(&mut self, after_us: u64) {
         let mean = self.profile.fault_every_us.max(1);
         let pause = self.drawn.random.between(mean / 4, mean * 2);
         self.after(after_us + pause, Todo::Strike(None));
@@ -55,7 +55,7 @@ impl World {
         }
         let may_heal = among.is_none();
         let mut nodes = among.unwrap_or_else(|| {
-            self.plan_strike(0);
+            self.schedule_fault(0);
             self.nodes.keys().copied().collect()
         });
         nodes.retain(|it| self.nodes.contains_key(it));

@@ -188,7 +188,7 @@ impl Several {
                     let held = held(&row.found, &row.etag);
                     self.rows.entry(key).or_insert(held);
                 }
-                let by_client = walk.went_on(rows, next.as_ref(), &reply.context);
+                let by_client = walk.advance_past(rows, next.as_ref(), &reply.context);
                 if by_client {
                     // Only a session carries a page's context over to the next page.
                     walk.seen = match self.level {
@@ -266,7 +266,7 @@ impl Walk {
     }
 
     /// Advances past the returned rows. Returns whether this starts a new page.
-    fn went_on(&mut self, rows: &[ScannedRow], next: Option<&Bytes>, seen: &Context) -> bool {
+    fn advance_past(&mut self, rows: &[ScannedRow], next: Option<&Bytes>, seen: &Context) -> bool {
         self.seen.join(seen);
         match (next, self.ranges.front_mut()) {
             (Some(next), Some(range)) => *range = range.remainder(self.order, next.clone()),

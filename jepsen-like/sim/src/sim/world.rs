@@ -313,7 +313,7 @@ impl World {
         if self.profile.move_us > 0 {
             self.after(self.profile.move_us, Todo::Move);
         }
-        self.plan_strike(FIRST_FAULT_US);
+        self.schedule_fault(FIRST_FAULT_US);
     }
 
     fn compare(&mut self) {
@@ -350,7 +350,7 @@ impl World {
     }
 
     fn happen(&mut self, todo: Todo) {
-        let Some(todo) = self.unhindered(todo) else {
+        let Some(todo) = self.postpone_if_blocked(todo) else {
             return;
         };
         match todo {
@@ -770,7 +770,7 @@ impl World {
         let Some(index) = self.open.get(&number).copied() else {
             return;
         };
-        let Some(result) = self.put_together(index, number, result) else {
+        let Some(result) = self.combine_replies(index, number, result) else {
             return;
         };
         let now_ns = self.now_ns();

@@ -103,7 +103,7 @@ impl RouterShared {
     }
 
     fn run(&self, devices: &[SyncDevice]) {
-        be_on_time();
+        raise_thread_priority();
         let Err(error) = self.route(devices) else {
             return;
         };
@@ -180,7 +180,7 @@ impl RouterShared {
 
 /// Requests priority over ordinary threads, so that busy nodes do not delay the WAN. Errors are ignored, because the
 /// only consequence is late delivery under load, which [`super::WanCounters`] records.
-fn be_on_time() {
+fn raise_thread_priority() {
     let Ok(task) = std::fs::read_link("/proc/thread-self") else {
         return;
     };

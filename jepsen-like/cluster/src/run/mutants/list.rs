@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::mutants::Mutant;
 
-use super::stages::{forgotten_votes, started_twice, torn_often, word_of_the_other};
+use super::stages::{forgotten_votes, premature_confirmation, started_twice, torn_often};
 use super::{Candidate, Cell, Levels, Nemesis, Planned, Recipe, Workload};
 
 /// The sync time of a slow disk, in milliseconds. It makes commit groups large, so most moments fall between a write
@@ -129,7 +129,7 @@ fn staged() -> Vec<Candidate> {
     };
     let all = Workload::All.recipe();
     let torn = on("BatchTorn", Workload::All, Eventual, all, torn_often());
-    let told = word_of_the_other();
+    let told = premature_confirmation();
     let told = on("ClaimsIgnored", Workload::Counter, Eventual, acked, told);
     vec![
         Candidate {

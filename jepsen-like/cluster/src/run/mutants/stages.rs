@@ -92,7 +92,7 @@ const HELD_MS: u64 = 1_200;
 
 /// C is cut off. B's syncs are slow, and B loses power during one. Then A's disk is replaced. The writes that A
 /// acknowledged on B's premature confirmation are then on no disk.
-pub(super) fn word_of_the_other() -> Vec<Planned> {
+pub(super) fn premature_confirmation() -> Vec<Planned> {
     use Nemesis::{PowerCut, Reset, SlowDisk, WipedNode};
     let slow = Action::Disk(B, Disk::Slow(HELD_MS));
     let cut = Action::Data(B, Data::DropUnsynced);

@@ -55,7 +55,7 @@ struct Placement {
 /// The newest topology, and the nodes that reported it.
 struct View {
     topology: TopologyReply,
-    told_by: Vec<NodeIndex>,
+    reported_by: Vec<NodeIndex>,
 }
 
 impl Operator {
@@ -70,8 +70,12 @@ impl Operator {
         if self.asked.as_ref().is_some_and(|it| !it.is_finished()) {
             return Ok(Effect::Nothing);
         }
-        self.hear_outcome().await?;
-        let Some(View { topology, told_by }) = self.look(cluster, LOOK_WITHIN).await? else {
+        self.await_outcome().await?;
+        let Some(View {
+            topology,
+            reported_by,
+        }) = self.look(cluster, LOOK_WITHIN).await?
+        else {
             return Ok(Effect::Nothing);
         };
         let current = placement(&topology);
@@ -87,7 +91,7 @@ impl Operator {
         };
         let asked = requests
             .into_iter()
-            .zip(told_by.iter().cycle().skip(choice.into()));
+            .zip(reported_by.iter().cycle().skip(choice.into()));
         let asked: Vec<_> = asked
             .map(|(it, at)| apply(cluster, *at, it, topology.epoch))
             .collect();
@@ -99,23 +103,28 @@ impl Operator {
 
     /// Restores the original topology and waits until all nodes use it.
     pub(super) async fn restore(&mut self, cluster: &mut Cluster) -> Result<(), Refused> {
-        self.hear_outcome().await?;
+        self.await_outcome().await?;
         let (patience, mut is_decided) = (PollDeadline::new(RESTORED_WITHIN), false);
         while self.has_begun {
             let view = self.look(cluster, HEALED_LOOK_WITHIN).await?;
             match view.as_ref().filter(|it| it.topology.moving.is_none()) {
                 Some(it) if is_decided => {
-                    self.has_begun = it.told_by.len() < cluster.layout().nodes()
+                    self.has_begun = it.reported_by.len() < cluster.layout().nodes()
                 }
                 // Apply it even if the topology looks original, because an undecided change could still take effect.
                 Some(it) => {
-                    let reply =
-                        apply(cluster, it.told_by[0], first(cluster)?, it.topology.epoch).await;
+                    let reply = apply(
+                        cluster,
+                        it.reported_by[0],
+                        first(cluster)?,
+                        it.topology.epoch,
+                    )
+                    .await;
                     is_decided = reply.is_some_and(|it| it.changes.is_empty());
                 }
                 None => {}
             }
-            let missing = view.map(|it| (it.topology.moving, it.told_by));
+            let missing = view.map(|it| (it.topology.moving, it.reported_by));
             let missing =
                 format!("the first topology is not back; the move, and who tells: {missing:?}");
             patience.wait(&missing).await.map_err(Refused::Failed)?;
@@ -123,7 +132,7 @@ impl Operator {
         Ok(())
     }
 
-    async fn hear_outcome(&mut self) -> Result<(), Refused> {
+    async fn await_outcome(&mut self) -> Result<(), Refused> {
         let Some(asked) = self.asked.take() else {
             return Ok(());
         };
@@ -156,7 +165,7 @@ impl Operator {
         let newest = told
             .into_iter()
             .filter(|(_, it)| it.configuration_version == self.version);
-        let (told_by, mut topologies): (Vec<_>, Vec<_>) = newest.unzip();
+        let (reported_by, mut topologies): (Vec<_>, Vec<_>) = newest.unzip();
         let Some(topology) = topologies.pop() else {
             return Ok(None);
         };
@@ -172,7 +181,10 @@ impl Operator {
                 }
             }
         }
-        Ok(Some(View { topology, told_by }))
+        Ok(Some(View {
+            topology,
+            reported_by,
+        }))
     }
 }
 

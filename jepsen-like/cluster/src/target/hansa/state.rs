@@ -52,7 +52,7 @@ impl Admins {
     }
 
     /// Returns whether every node responds and knows that the named node votes.
-    pub(super) async fn all_hear_vote(&mut self, urls: &[Option<String>], name: &str) -> bool {
+    pub(super) async fn all_see_voting(&mut self, urls: &[Option<String>], name: &str) -> bool {
         let hears = |status: StatusReply| {
             let mut peers = status.peers.iter().filter(|it| it.node == name);
             peers.all(|it| it.reachable && it.votes)

@@ -98,7 +98,7 @@ impl World {
                 self.send(at, from, Body::Seal(ballot, Step::Accepted));
             }
             Step::Chosen { end } => {
-                self.know_chosen(at, ballot);
+                self.learn_chosen(at, ballot);
                 self.apply(at, end);
                 let node = &mut self.nodes[me];
                 if ballot.1 != writer && node.logs[writer].applied >= end {
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Records that a ballot is chosen. Drops unapplied entries held under a lower ballot, because they may be void.
-    pub(super) fn know_chosen(&mut self, (me, writer): NodeAndWriter, chosen: Ballot) {
+    pub(super) fn learn_chosen(&mut self, (me, writer): NodeAndWriter, chosen: Ballot) {
         let keeps_void = self.breaks(Mutant::VoidKept);
         let node = &mut self.nodes[me];
         let seal = &mut node.seals[writer];
@@ -158,7 +158,7 @@ impl World {
 
     /// Appends the missing entries of a tail. As in the core, existing entries are not compared with the tail.
     fn take_tail(&mut self, at: NodeAndWriter, tail: &Tail) {
-        self.know_chosen(at, tail.term);
+        self.learn_chosen(at, tail.term);
         let held = &mut self.nodes[at.0].logs[at.1].entries;
         held.extend(tail.entries.iter().skip(held.len()));
     }
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Starts a seal of a writer's log if one is needed. `is_gone` means that the writer is suspected of having failed.
-    pub(super) fn look_after(&mut self, at @ (me, writer): NodeAndWriter, is_gone: bool) {
+    pub(super) fn seal_if_needed(&mut self, at @ (me, writer): NodeAndWriter, is_gone: bool) {
         let (node, seal) = (&self.nodes[me], self.nodes[me].seals[writer]);
         let is_due = match (writer == me, is_gone) {
             (true, _) if !self.votes(me) => self.is_blank(at),
@@ -268,7 +268,7 @@ impl World {
         let seal = &mut node.seals[me];
         (seal.accepted, seal.term, seal.chosen_in) = (ballot, ballot, Some(node.stage));
         self.ledger.count("terms begun");
-        self.write_rest_again(me, end);
+        self.rewrite_tail(me, end);
     }
 
     /// Handles a rejection. If the other replica promised a ballot above the writer's term, the writer needs a new term.

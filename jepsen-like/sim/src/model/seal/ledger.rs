@@ -95,7 +95,7 @@ impl Ledger {
 impl World {
     /// Checks, before a node exposes a log up to `end`, that the newly exposed entries would survive the loss of any
     /// minority.
-    pub(super) fn judge_holders(&mut self, (me, writer): NodeAndWriter, end: usize) {
+    pub(super) fn check_majority(&mut self, (me, writer): NodeAndWriter, end: usize) {
         let entry = |node: usize, seq| self.nodes[node].logs[writer].entries.get(seq);
         let is_held = |seq: &usize| {
             let holds = |it| entry(place(it), *seq) == entry(me, *seq) || !self.votes(place(it));

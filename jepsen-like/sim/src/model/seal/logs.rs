@@ -66,7 +66,7 @@ impl World {
             return;
         }
         if self.promise(at, term) {
-            self.know_chosen(at, term);
+            self.learn_chosen(at, term);
         } else {
             self.refuse(at, writer, term);
             if !self.breaks(Mutant::OldSeals) {
@@ -102,7 +102,7 @@ impl World {
 
     /// Applies the stored entries of a log up to `end`. The writer also answers its waiting clients.
     pub(super) fn apply(&mut self, at @ (me, writer): NodeAndWriter, end: usize) {
-        self.judge_holders(at, end);
+        self.check_majority(at, end);
         let node = &mut self.nodes[me];
         let log = &mut node.logs[writer];
         for entry in log.entries.iter().take(end).skip(log.applied) {
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Begins a writer's new term after `end`, and rewrites the later entries with new clock values.
-    pub(super) fn write_rest_again(&mut self, me: usize, end: usize) {
+    pub(super) fn rewrite_tail(&mut self, me: usize, end: usize) {
         self.apply((me, me), end);
         self.nodes[me].acknowledged.fill(0);
         let rest = self.nodes[me].logs[me].cut(end);

@@ -141,21 +141,21 @@ impl Schedule {
             }
             16..28 if !self.is_down[writer] => self.world.write(writer),
             28..34 if !self.is_down[writer] => self.world.push(writer),
-            34..46 if !self.is_down[writer] => self.world.look_after((writer, writer), false),
+            34..46 if !self.is_down[writer] => self.world.seal_if_needed((writer, writer), false),
             _ if self.is_down[me] => self.is_down[me] = self.random.chance(800),
             46..68 => {
                 let is_gone = self.random.chance(self.suspicion);
-                self.world.look_after((me, writer), is_gone);
+                self.world.seal_if_needed((me, writer), is_gone);
             }
             68..76 => self.world.beat(me),
             76..82 => self.world.send((me, writer), other, Body::Pull),
             82..88 => self.world.read(me, other % SESSIONS),
             _ => {
                 self.world.come_back(me);
-                self.world.look_after((me, me), false);
+                self.world.seal_if_needed((me, me), false);
                 for node in 0..nodes {
                     if !self.is_down[node] && self.random.chance(600) {
-                        self.go_on_moving(node);
+                        self.advance_move(node);
                     }
                 }
             }
@@ -191,7 +191,7 @@ impl Schedule {
 
     /// Lets a node learn the current stage and report its completion. The next stage begins when all nodes have
     /// reported.
-    fn go_on_moving(&mut self, me: usize) {
+    fn advance_move(&mut self, me: usize) {
         let world = &mut self.world;
         world.learn_stage(me, self.stage);
         let is_sealed = !world.lacks_joint_seal((me, me)) || world.breaks(Mutant::MoveEndsUnsealed);
@@ -227,8 +227,9 @@ impl Schedule {
                 return;
             }
             self.world.now = self.world.now.max(token) + ATTEMPT_STEPS;
-            live.iter().for_each(|me| self.do_duties(*me, &live));
-            amiss = live.iter().find_map(|me| self.amiss_at(*me, token));
+            live.iter()
+                .for_each(|me| self.run_background_work(*me, &live));
+            amiss = live.iter().find_map(|me| self.pending_recovery(*me, token));
             if amiss.is_none() {
                 return;
             }
@@ -247,7 +248,7 @@ impl Schedule {
 
     /// Runs a node's background work. It pulls missing entries from peers, and suspects only writers that are down or
     /// have lost data.
-    fn do_duties(&mut self, me: usize, live: &[usize]) {
+    fn run_background_work(&mut self, me: usize, live: &[usize]) {
         self.world.learn_stage(me, self.stage);
         self.world.come_back(me);
         for writer in 0..self.world.writers(me) {
@@ -256,7 +257,7 @@ impl Schedule {
                 self.world.send((me, writer), *ahead, Body::Pull);
             }
             let is_gone = self.is_down[writer] || !self.world.votes(writer);
-            self.world.look_after((me, writer), is_gone);
+            self.world.seal_if_needed((me, writer), is_gone);
         }
         self.world.push(me);
         self.world.beat(me);
@@ -264,7 +265,7 @@ impl Schedule {
     }
 
     /// Describes why a node has not recovered yet, for a session with this token.
-    fn amiss_at(&mut self, me: usize, token: u64) -> Option<String> {
+    fn pending_recovery(&mut self, me: usize, token: u64) -> Option<String> {
         let (writers, world) = (self.world.writers(me), &mut self.world);
         let (node, committed) = (&world.nodes[me], &world.ledger.committed);
         let what = if !world.votes(me) {

@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Processes a reply to a client's operation. Returns the combined result once the operation is complete.
-    pub(super) fn put_together(
+    pub(super) fn combine_replies(
         &mut self,
         index: usize,
         number: u64,

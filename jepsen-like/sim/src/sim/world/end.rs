@@ -43,7 +43,7 @@ impl World {
                 let (holders, others): (Vec<_>, Vec<_>) = self
                     .nodes
                     .values()
-                    .partition(|it| self.is_to_hold(it.id, shard));
+                    .partition(|it| self.should_hold(it.id, shard));
                 let mut digests = holders.into_iter().map(digest);
                 let first = digests.next();
                 digests.all(|it| Some(it) == first) && others.iter().all(|it| digest(it) == Ok(0))
@@ -79,7 +79,7 @@ impl World {
             let held = self
                 .topology
                 .shards()
-                .filter(|it| self.is_to_hold(*id, *it));
+                .filter(|it| self.should_hold(*id, *it));
             for shard in held.collect::<Vec<_>>() {
                 let digest = replica::digest(&node.disk, shard);
                 let mut record = Record::event(FINAL_PROCESS, Op::Digest, at);

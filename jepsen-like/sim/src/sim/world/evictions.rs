@@ -19,7 +19,7 @@ use crate::sim::node::Merging;
 const KILLED: u64 = 20;
 /// The probability that the operator changes nothing during an eviction, in permille per turn. Rebalancing would delay tombstone
 /// collection.
-const LEFT_ALONE: u64 = 900;
+const IDLE_PERMILLE: u64 = 900;
 /// The maximum time for a node to set its store aside and open a new one, in microseconds.
 const RENEWAL_US_MAX: u64 = 300_000;
 /// The maximum pause before a node submits late rows or retries rejected rows, in microseconds.
@@ -49,7 +49,7 @@ impl World {
         if is_due && stands {
             self.feed(asked.node, Event::Evict(region));
         }
-        stands && (is_due || asked.region == region || self.random.chance(LEFT_ALONE))
+        stands && (is_due || asked.region == region || self.random.chance(IDLE_PERMILLE))
     }
 
     /// Stops a node, sets its outdated store aside, and restarts it with a new store.

@@ -70,7 +70,7 @@ impl World {
         if is_over && self.has_all_keyspaces() {
             return self.stop_former_nodes();
         }
-        if self.profile.absences && !is_over && self.see_to_absent() {
+        if self.profile.absences && !is_over && self.manage_absences() {
             return;
         }
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -133,8 +133,8 @@ impl World {
     }
 
     /// Keeps some nodes cut off, and evicts their region if the profile has evictions. Returns whether to skip the next change.
-    fn see_to_absent(&mut self) -> bool {
-        self.keep_some_away();
+    fn manage_absences(&mut self) -> bool {
+        self.update_absent_nodes();
         let (away, until_us) = self.moves.away.clone();
         self.profile.evicts && self.evict(&away, until_us)
     }
@@ -176,7 +176,7 @@ impl World {
     }
 
     /// Alternates between healing everything and cutting off a region or a node. Some nodes may still receive its messages.
-    fn keep_some_away(&mut self) {
+    fn update_absent_nodes(&mut self) {
         // Eviction is not possible during a move, so the region to evict is usually cut off between two moves.
         let newest = self.moves.newest.as_ref();
         let moves = newest.is_none_or(|it| it.moves.under_way.is_some());
@@ -244,7 +244,7 @@ impl World {
             }
         }
         if self.profile.absences && self.now_us < self.profile.load_us {
-            self.keep_some_away();
+            self.update_absent_nodes();
         }
         let new = known
             .topology
@@ -262,12 +262,12 @@ impl World {
             self.invariants.placed(&under_way.from);
         }
         self.topology = known.topology.clone();
-        self.strike_seals(&known);
+        self.schedule_seal_faults(&known);
         self.moves.newest = Some(known);
     }
 
     /// Schedules extra faults during a seal. A seal takes only milliseconds, so regular faults would rarely hit it.
-    fn strike_seals(&mut self, known: &Configuration) {
+    fn schedule_seal_faults(&mut self, known: &Configuration) {
         let under_way = known.moves.under_way.as_ref();
         let Some(it) = under_way.filter(|it| it.stage == Stage::Moved) else {
             return;
@@ -362,7 +362,7 @@ impl World {
     }
 
     /// Returns whether a node should store a shard.
-    pub(super) fn is_to_hold(&self, node: NodeId, shard: ShardId) -> bool {
+    pub(super) fn should_hold(&self, node: NodeId, shard: ShardId) -> bool {
         let replicas = self.topology.replicas(shard);
         self.profile.move_us == 0 || replicas.values().any(|it| it.contains(&node))
     }
