@@ -75,6 +75,9 @@ pub const FORMAT_CONFIGURED: u8 = 2;
 /// The stored format that version 0.2.0 introduces. A node uses its records and messages only after all nodes can read them.
 pub const FORMAT_3: u8 = 3;
 
+/// The stored format that version 0.3.0 introduces.
+pub const FORMAT_4: u8 = 4;
+
 /// The ID under which a store votes. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 

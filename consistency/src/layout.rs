@@ -50,6 +50,8 @@ pub const SEQUENCE: &[u8] = b"sequence";
 pub const SURE: &[u8] = b"sure";
 /// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
+/// Present with [`LOST`] if the loss is limited to shards that have other voters. Format 4.
+pub(crate) const PARTIAL_LOSS: &[u8] = b"partial-loss";
 /// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
 /// The key of this node's own origins.

@@ -735,6 +735,18 @@ rules! {
     AcceptSentBeforeAbsorbedWrite: Stories("early_messages");
     /// A promise leaves the node before its record is synced, although the store does not have format 3.
     PromiseSentEarlyBeforeFormat3: Stories("early_messages");
+    /// A session whose token has passed a gap is not notified of the lost writes.
+    LossMarkIgnored: Simulator, Script("a_session_that_passed_a_gap_is_notified_of_the_loss");
+    /// A node does not check a session's loss mark when it replies, so a forwarded or slow request hides a loss.
+    LossMarkRaisedInFlight: Script("a_forwarded_request_does_not_hide_a_loss");
+    /// A node discards the rows of a damaged shard, but keeps the positions of the shard's logs.
+    DiscardKeepsLogPositions: Simulator;
+    /// After a node has discarded a damaged shard, it treats the intact shards of which it is the only voter as lost.
+    DiscardLosesOwnShards: Script("a_damaged_shard_is_copied_again_and_other_shards_stay");
+    /// A node that discards a damaged shard keeps serving the shards of which it is the only voter after an earlier, complete loss.
+    DiscardHidesEarlierLoss: Script("a_discarded_shard_does_not_hide_an_earlier_loss");
+    /// A strong write at the highest strong version does not order itself after the previous write.
+    LastVersionUnordered: Stories("request_ids");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

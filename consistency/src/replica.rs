@@ -115,6 +115,8 @@ pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
 pub use membership::reconfigure::moving::MoveStatus;
 use membership::reconfigure::{configured, moving};
+#[doc(hidden)]
+pub use membership::rejoin::lost::discard::{Discard, only_voter_shards};
 pub use membership::rejoin::lost::obstacle::Obstacle;
 pub use membership::rejoin::lost::unrecoverable::KEYSPACE_LOST;
 use membership::rejoin::start;

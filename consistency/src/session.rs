@@ -9,24 +9,28 @@
 //! Two contexts merge by taking the maximum for each region, so services can pass tokens to each other. For example,
 //! `{us: 100, eu: 70}` and `{eu: 90}` merge to `{us: 100, eu: 90}`.
 //!
-//! A context has two more parts:
+//! A context has three more parts:
 //!
 //! * The *moment* is a time at which the session saw that a value had expired. The next replica evaluates expiry at
 //!   that time or later, so the value does not reappear. The moment is kept only while it is later than all regions'
 //!   values.
 //! * The *stage* ([`Context::stage`]) is the newest rebalancing stage known to a node that served the session. A node
 //!   that has not reached that stage may not know all writers, so it holds the request.
+//! * The *loss mark* is the end of the newest [gap](crate::gap) against which the session has been checked. A region's
+//!   value can pass a gap before any node that serves the session knows of that gap, so the value alone does not show
+//!   whether the session has seen a lost write. Two tokens merge to the lower mark.
 //!
 //! # Token format
 //!
 //! ```text
-//! version   u8                  1, or 2 if the token has a stage
+//! version   u8                  1; 2 if the token has a stage; 3 if it has a loss mark
 //! cluster   u32                 the low bits of the cluster ID
-//! count     u8                  the number of regions
-//! regions   u8 per region
+//! count     u8                  the number of regions; not in version 3
+//! regions   u8 per region       in version 3, one varint with a bit for each region
 //! newest    u64                 the maximum of the regions' values and the moment
 //! values    varint per region   newest minus the region's value
-//! stage     varint              only in version 2, which is used once shards have moved
+//! stage     varint              from version 2
+//! mark      varint              only in version 3, which requires stored format 4
 //! check     u32                 a checksum, seeded with the cluster ID
 //! ```
 //!
@@ -43,7 +47,11 @@ use crate::limits::REGIONS_MAX;
 /// Longest token, bytes.
 pub const TOKEN_BYTES_MAX: usize = 160;
 
-const TOKEN_VERSION: u8 = 2;
+/// The newest version, which tokens with a loss mark have.
+const TOKEN_VERSION: u8 = 3;
+
+/// The version of tokens that have a stage and no loss mark.
+const STAGED: u8 = 2;
 
 /// The version of tokens that name no stage.
 const UNSTAGED: u8 = 1;
@@ -59,6 +67,8 @@ pub struct Context {
     /// The rebalancing stage. Tokens and cursors contain it, but the [`Encode`] form does not: released versions reject a record
     /// with an additional field. A message between nodes that needs the stage must carry it in a separate field.
     stage: u64,
+    /// The loss mark. Only the token of a reply has one, and the [`Encode`] form omits it.
+    loss_mark: Option<Hlc>,
 }
 
 /// Stands for the moment where regions stand in an encoding: above them all.
@@ -71,6 +81,7 @@ impl Context {
             regions: ClockMap::new(),
             moment: Hlc::ZERO,
             stage: 0,
+            loss_mark: None,
         }
     }
 
@@ -108,13 +119,14 @@ impl Context {
         }
     }
 
-    /// Pointwise maximum.
+    /// Takes the maximum of each value, and the lower loss mark.
     pub fn join(&mut self, other: &Context) {
         for (region, hlc) in other.iter() {
             self.raise(region, hlc);
         }
         self.pass(other.moment);
         self.stage = self.stage.max(other.stage);
+        self.loss_mark = self.loss_mark.into_iter().chain(other.loss_mark).min();
         debug_assert!(
             self.moment == Hlc::ZERO || self.regions.iter().all(|it| it.1 < self.moment),
             "a context keeps its moment only while it is later than every region's value"
@@ -129,6 +141,25 @@ impl Context {
     /// Names this stage, or with 0 none; returns the one before.
     pub fn set_stage(&mut self, stage: u64) -> u64 {
         std::mem::replace(&mut self.stage, stage)
+    }
+
+    /// The end of the newest gap against which the session has been checked, if its token records that.
+    #[doc(hidden)]
+    pub fn loss_mark(&self) -> Option<Hlc> {
+        self.loss_mark
+    }
+
+    /// Sets the loss mark, and returns the previous mark.
+    #[doc(hidden)]
+    pub fn set_loss_mark(&mut self, mark: Option<Hlc>) -> Option<Hlc> {
+        std::mem::replace(&mut self.loss_mark, mark)
+    }
+
+    /// Continues a session with the token of a reply to one of its requests. Unlike a merge, this adopts the reply's loss mark.
+    #[doc(hidden)]
+    pub fn advance(&mut self, reply: &Context) {
+        self.join(reply);
+        self.loss_mark = reply.loss_mark.or(self.loss_mark);
     }
 
     /// The latest moment that has come for whoever saw this: whatever ended by then stays ended.
@@ -206,15 +237,21 @@ impl SessionToken {
         // too high costs a wait at most.
         let full = context.regions.len() == REGIONS_MAX;
         let mut out = Encoder::default();
-        out.u8(if context.stage > 0 {
-            TOKEN_VERSION
-        } else {
-            UNSTAGED
-        });
+        let bit = |(region, _): (RegionId, Hlc)| 1u64.checked_shl(region.0.into());
+        let regions: Option<u64> = context.iter().map(bit).sum();
+        let marked = context.loss_mark.zip(regions);
+        let version = match (marked, context.stage) {
+            (Some(_), _) => TOKEN_VERSION,
+            (None, 0) => UNSTAGED,
+            (None, _) => STAGED,
+        };
+        out.u8(version);
         fixed(&mut out, cluster.0, 4);
-        out.u8(context.regions.len() as u8);
-        for (region, _) in context.iter() {
-            out.u8(region.0);
+        if let Some((_, regions)) = marked {
+            out.number(regions);
+        } else {
+            out.u8(context.regions.len() as u8);
+            context.iter().for_each(|(region, _)| out.u8(region.0));
         }
         fixed(&mut out, newest.0, 8);
         for (_, hlc) in context.iter() {
@@ -225,8 +262,11 @@ impl SessionToken {
             };
             out.number(newest.0 - value.0);
         }
-        if context.stage > 0 {
+        if version >= STAGED {
             out.number(context.stage);
+        }
+        if let Some((mark, _)) = marked {
+            out.number(mark.0);
         }
         let body = out.finish();
         let mut token = body.to_vec();
@@ -243,7 +283,7 @@ impl SessionToken {
             return Ok(Context::new());
         }
         match token[0] {
-            UNSTAGED | TOKEN_VERSION => {}
+            UNSTAGED..=TOKEN_VERSION => {}
             found if found > TOKEN_VERSION && found < 0x20 => {
                 return Err(TokenError::NewerVersion { found });
             }
@@ -259,8 +299,7 @@ impl SessionToken {
         if token[token.len() - 4..] != check(cluster, &body) {
             return Err(TokenError::Malformed);
         }
-        let mut context =
-            fields(body.slice(5..), token[0] != UNSTAGED).ok_or(TokenError::Malformed)?;
+        let mut context = fields(body.slice(5..), token[0]).ok_or(TokenError::Malformed)?;
         // Something ended too early by a clock that was wrong: nobody has to go by that.
         if check_ahead(now, context.moment).is_err() {
             context.moment = Hlc::ZERO;
@@ -270,15 +309,19 @@ impl SessionToken {
     }
 }
 
-fn fields(body: Bytes, has_stage: bool) -> Option<Context> {
+fn fields(body: Bytes, version: u8) -> Option<Context> {
     let mut input = Decoder::new(&body);
-    let count = usize::from(input.u8("count").ok()?);
-    if count > REGIONS_MAX {
+    let regions: Vec<u8> = if version == TOKEN_VERSION {
+        let bits = input.number("regions").ok()?;
+        (0..64).filter(|region| bits >> region & 1 == 1).collect()
+    } else {
+        let count = input.u8("count").ok()?;
+        let regions = (0..count).map(|_| input.u8("region").ok());
+        regions.collect::<Option<_>>()?
+    };
+    if regions.len() > REGIONS_MAX {
         return None;
     }
-    let regions: Vec<u8> = (0..count)
-        .map(|_| input.u8("region").ok())
-        .collect::<Option<_>>()?;
     let mut newest = 0;
     for _ in 0..8 {
         newest = newest << 8 | u64::from(input.u8("value").ok()?);
@@ -289,8 +332,11 @@ fn fields(body: Bytes, has_stage: bool) -> Option<Context> {
         context.raise(RegionId(region), Hlc(newest.checked_sub(behind)?));
     }
     context.pass(Hlc(newest));
-    if has_stage {
+    if version >= STAGED {
         context.stage = input.number("stage").ok()?;
+    }
+    if version == TOKEN_VERSION {
+        context.loss_mark = Some(Hlc(input.number("loss mark").ok()?));
     }
     input.is_empty().then_some(context)
 }
@@ -346,6 +392,16 @@ mod tests {
         }
 
         #[test]
+        fn a_token_keeps_its_loss_mark_and_stays_small(mut context in contexts(), mark in 0u64..1 << 60, stage: u32) {
+            prop_assume!(!context.is_empty());
+            context.set_loss_mark(Some(Hlc(mark)));
+            context.set_stage(stage.into());
+            let token = SessionToken::encode(HERE, &context);
+            prop_assert!(token.len() <= TOKEN_BYTES_MAX);
+            prop_assert_eq!(SessionToken::decode(HERE, late(), &token), Ok(context));
+        }
+
+        #[test]
         fn join_is_a_least_upper_bound(a in contexts(), b in contexts(), c in contexts()) {
             let join = |x: &Context, y: &Context| { let mut j = x.clone(); j.join(y); j };
             prop_assert_eq!(join(&a, &b), join(&b, &a));
@@ -366,6 +422,33 @@ mod tests {
         fn noise_is_refused(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
             let _ = SessionToken::decode(HERE, late(), &Bytes::from(bytes));
         }
+    }
+
+    #[test]
+    fn merged_tokens_have_the_lower_loss_mark_and_rows_do_not_change_it() {
+        let marked = |value, mark: Option<u64>| {
+            let mut context = Context::of(RegionId(0), Hlc(value));
+            context.set_loss_mark(mark.map(Hlc));
+            context
+        };
+        let mut session = marked(5, Some(0));
+        session.join(&marked(9, Some(7)));
+        assert_eq!(session, marked(9, Some(0)));
+        session.advance(&marked(9, Some(7)));
+        session.join(&marked(11, None));
+        assert_eq!(session, marked(11, Some(7)));
+    }
+
+    #[test]
+    fn a_token_with_the_largest_values_and_a_loss_mark_fits() {
+        let mut all = Context::new();
+        for region in 0..REGIONS_MAX {
+            all.raise(RegionId(region as u8), Hlc(1 + region as u64));
+        }
+        all.pass(Hlc((1 << 56) - 1));
+        all.set_stage(u32::MAX.into());
+        all.set_loss_mark(Some(Hlc(u64::MAX)));
+        assert!(SessionToken::encode(HERE, &all).len() <= TOKEN_BYTES_MAX);
     }
 
     #[test]

@@ -409,6 +409,17 @@ impl Element {
         }
     }
 
+    /// A strong add to an element that has reached the highest strong version. The add is named like an entry of a log that no node
+    /// writes, because such names have 64 bits.
+    pub(crate) fn added_after_last_version(&self) -> Element {
+        let origin = Ballot::ZERO.origin;
+        let seq = self.adds.get(&origin).max(self.removed.get(&origin));
+        Element::added(Dot {
+            origin,
+            seq: seq.saturating_add(1),
+        })
+    }
+
     /// A remove of every add that `self` holds.
     pub fn remove_observed(&self) -> Element {
         let mut removed = self.removed.clone();

@@ -18,9 +18,11 @@ use super::{DecodeError, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, Row};
 
 /// The fields that encodings omit on purpose, by type and name.
-const OMITTED_FIELDS: [(&str, &str); 6] = [
+const OMITTED_FIELDS: [(&str, &str); 7] = [
     // Session tokens, cursors and the peer messages of change streams carry the stage separately.
     ("Context", "stage"),
+    // Only session tokens carry the loss mark.
+    ("Context", "loss_mark"),
     // `Configuration` encodes these two.
     ("Moves", "absences"),
     ("Topology", "former"),

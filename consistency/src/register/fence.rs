@@ -22,8 +22,12 @@ pub fn fence_of(etag: &[u8]) -> Option<u64> {
     strong_version(etag).filter(|_| is_strong)
 }
 
+/// The strong version, or the timestamp once the version has reached its highest value. A timestamp is higher than every version.
 fn strong_version(etag: &[u8]) -> Option<u64> {
-    Some(u32::from_be_bytes(*etag.first_chunk()?).into())
+    match u32::from_be_bytes(*etag.first_chunk()?) {
+        u32::MAX => Stamp::written(etag).map(|(hlc, _)| hlc.0.max(u32::MAX.into())),
+        version => Some(version.into()),
+    }
 }
 
 /// Whether an eventual read that follows a failed condition can stand in for a strong read.

@@ -14,6 +14,7 @@
 //! get [`Outcome::Unknown`] too.
 
 mod expiring;
+mod last_version;
 pub(crate) mod request_ids;
 
 use std::collections::BTreeMap;
@@ -41,8 +42,7 @@ const PROPOSERS_MAX: usize = 64;
 /// The value chosen under some ballot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StrongValue {
-    /// The number of strong writes so far. It stops at `u32::MAX`, where only counters and distinct counts accept
-    /// further strong writes.
+    /// The number of strong writes so far. It stops at `u32::MAX`; `strong_value/last_version.rs` orders the writes after that.
     pub strong_version: u32,
     /// The row's merged state, including the eventual writes absorbed so far. `None` if the row was never written.
     pub state: Option<State>,
@@ -346,10 +346,6 @@ impl StrongValue {
             let etag = self.etag_at(place.hlc);
             return Outcome::ConditionFailed { etag };
         }
-        let needs_version = !matches!(place.value_type, ValueType::Counter | ValueType::Distinct);
-        if needs_version && self.latest_version() == u32::MAX {
-            return Outcome::Overflow;
-        }
         let Some(change) = self.change(operation, index, place) else {
             return match place.value_type {
                 ValueType::Multi => Outcome::TooManySiblings,
@@ -417,12 +413,6 @@ impl StrongValue {
         Bundle::of(self.state.as_ref().and_then(State::bytes))
     }
 
-    /// Whether the row rejects strong writes because it has used all strong versions.
-    pub(crate) fn is_out_of_versions(&self) -> bool {
-        let is_unversioned = matches!(self.state, Some(State::Counter(_) | State::Distinct(_)));
-        self.latest_version() == u32::MAX && !is_unversioned
-    }
-
     fn latest_version(&self) -> u32 {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         state.max(self.strong_version)
@@ -441,8 +431,8 @@ impl StrongValue {
             true => 0,
             false => index,
         };
-        let dot = (version, place.ballot, index);
-        if let Some(change) = expiring::change(self.state.as_ref(), operation, dot, place) {
+        let added = || self.added_element((version, place.ballot, index), place.rules);
+        if let Some(change) = expiring::change(self.state.as_ref(), operation, added, place) {
             return change.ok();
         }
         if place.value_type == ValueType::Multi {
@@ -452,7 +442,7 @@ impl StrongValue {
             let tag = Tag::Strong(place.ballot, index);
             let stamp = Stamp {
                 strong_version: version,
-                hlc: place.hlc,
+                hlc: self.register_time(place),
                 tag,
             };
             Some(State::written(stamp, value, operation.ttl).over(self.state.as_ref()))
@@ -478,11 +468,7 @@ impl StrongValue {
             }
             Action::Delete => register(None),
             Action::Increment(amount) => self.count(*amount, place),
-            Action::AddElement => Some(State::Element(Element::strongly_added((
-                version,
-                place.ballot,
-                index,
-            )))),
+            Action::AddElement => Some(State::Element(added())),
             Action::AddItem(item) => Some(State::Distinct(Distinct::of(item))),
             Action::RemoveElement => Some(State::Element(match &self.state {
                 Some(State::Element(element)) => element.remove_observed(),
@@ -514,7 +500,7 @@ impl StrongValue {
             | Action::RemoveElement
             | Action::AddItem(_) => return None,
         };
-        let name = (Actor::Strong, u64::from(version));
+        let name = (Actor::Strong, self.sibling_number(version, rules));
         Siblings::change(self.state.as_ref(), name, value, &seen).ok()
     }
 

@@ -15,8 +15,8 @@ impl Replica {
     pub(crate) fn handle_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
         turn.note(Note::DamageMet);
         let help = match damage.family {
-            Family::Data => "this node repairs the row from its peers automatically",
-            _ => "rebuild this node from its peers with `hansa serve --rebuild`",
+            Family::Data => "this node repairs the row automatically if a peer has it",
+            _ => "`hansa check` shows whether this node heals itself or needs an operator",
         };
         let message = format!("{damage}; try another node ({help})");
         match damage.family {

@@ -60,6 +60,8 @@ pub(crate) struct Job {
     pub(crate) forward_at: Option<Duration>,
     /// The rebalancing stage in the request's session token.
     pub(crate) token_stage: u64,
+    /// The loss mark of its token.
+    pub(crate) loss_mark: Option<Hlc>,
     /// Whether its deadline timer is set and its client can cancel it.
     is_watched: bool,
 }
@@ -83,6 +85,7 @@ impl Replica {
         let may_forward = matches!(requester, Requester::Client(_));
         let job = Job {
             token_stage: request.context.set_stage(0),
+            loss_mark: request.context.set_loss_mark(None),
             requester,
             request,
             stage: JobStage::Clean,
@@ -128,6 +131,7 @@ impl Replica {
             Requester::Recovery => {}
             Requester::Client(op) => {
                 self.clients.remove(&op);
+                self.mark_losses(turn, &job, &mut result);
                 self.name_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;

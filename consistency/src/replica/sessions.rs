@@ -69,9 +69,11 @@
 //! 5. `stable.rs`: the stable timestamp, which extends them to all replicas.
 //! 6. `leaving.rs`: forwarded requests when a node leaves the cluster or shuts down.
 //! 7. `time.rs`: protection against wrong wall clocks.
+//! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
 
 pub(super) mod heartbeat;
 mod leaving;
+mod losses;
 pub(super) mod resolved;
 mod stable;
 pub(super) mod time;

@@ -54,9 +54,8 @@ pub enum Unwritable {
 /// The size of the version at the start of an etag, in bytes. In the etag of a read, the context follows it.
 const VERSION_BYTES: usize = 16;
 
-/// The highest strong number that a context may contain. No row comes close to it, and it leaves as many numbers
-/// unused.
-const STRONG_NUMBER_MAX: u64 = 1 << 31;
+/// No row reaches this number of strong writes. The limit keeps a forged etag from using up the remaining numbers.
+const STRONG_NUMBER_MAX: u64 = 1 << 62;
 
 impl Seen {
     /// Extracts the context from the etag of a read. An empty etag, from a row that was never written, has an empty
@@ -152,7 +151,12 @@ impl Siblings {
 
     /// The highest number of a current or replaced strong write.
     pub(super) fn strong_version(&self) -> u32 {
-        u32::try_from(self.seen().0.get(&Actor::Strong)).unwrap_or(u32::MAX)
+        u32::try_from(self.strong_number()).unwrap_or(u32::MAX)
+    }
+
+    /// The same number, which continues to increase after the highest strong version.
+    pub(crate) fn strong_number(&self) -> u64 {
+        self.seen().0.get(&Actor::Strong)
     }
 
     /// The version. It hashes only the IDs, because an ID determines its value.

@@ -17,7 +17,14 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _, Write};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::request::{Answer, Applied, Command, Level, Reason, Refusal, Request};
+use hansa_consistency::register::fence::fence_of;
+use hansa_consistency::register::strong_value::Place;
+use hansa_consistency::register::{Action, Batch, Expect, Operation, StrongValue, Watermark};
+use hansa_consistency::request::{Answer, Command, Level, Reason, Refusal, Request};
+use hansa_consistency::session::Context;
+use hansa_consistency::topology::ValueType;
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Ballot, Stamp, Tag};
 
 use crate::support::Play;
 use crate::support::post::Mail;
@@ -223,9 +230,9 @@ fn tombstone_collection_deletes_the_pages_of_request_ids() {
     assert_eq!(retry.reason, Reason::UnknownOutcome);
 }
 
-#[test]
-fn a_register_without_strong_versions_rejects_writes_and_leaves_other_keys_writable() {
-    let mut play = cluster(Rules::default(), "deleted=1s");
+/// A cluster whose register has one strong version left.
+fn at_last_version(rules: Rules) -> Play {
+    let mut play = cluster(rules, "deleted=1s");
     put(&mut play, A, 1).unwrap();
     play.run("tick 2s");
     let key = layout::slot(&row(), layout::ACCEPTED);
@@ -242,12 +249,58 @@ fn a_register_without_strong_versions_rejects_writes_and_leaves_other_keys_writa
         }]);
         machine.disk.sync();
     }
-    let last = put(&mut play, A, 2).unwrap();
-    let rejected = put(&mut play, B, 3).unwrap_err();
-    assert_eq!(rejected.reason, Reason::Overflow);
-    assert_eq!(rejected.applied, Applied::No);
-    assert!(rejected.message.contains("strong writes"), "{rejected:?}");
-    assert_eq!(put(&mut play, C, 2).unwrap(), last);
+    play
+}
+
+/// Whether a strong write replaces a value at the last strong version whose timestamp is ahead of the writer's clock.
+fn replaces_a_later_timestamp(rules: Rules) -> bool {
+    let mut value = StrongValue::default();
+    let stamp = Stamp {
+        strong_version: u32::MAX,
+        hlc: Hlc(9),
+        tag: Tag::Strong(Ballot::ZERO, 0),
+    };
+    value.state = Some(State::register(stamp, Some("old".into())));
+    let place = Place {
+        ballot: Ballot::ZERO.following(),
+        hlc: Hlc(5),
+        value_type: ValueType::Register,
+        floor: Watermark::default(),
+        dedup_sessions: 1,
+        rules,
+    };
+    let operation = Operation {
+        action: Action::Put("new".into()),
+        request: None,
+        deps: Context::new(),
+        ttl: None,
+    };
+    let batch = Batch {
+        proposer: Ballot::ZERO.origin,
+        group: 1,
+        oldest: 1,
+        operations: vec![operation],
+        eventual: None,
+    };
+    value.apply_group(&batch, 0, place);
+    value.meets(&Expect::Value("new".into()), place.hlc)
+}
+
+#[test]
+fn a_register_stays_writable_and_restorable_after_its_last_strong_version() {
+    assert!(replaces_a_later_timestamp(Rules::default()));
+    let mut play = at_last_version(Rules::default());
+    let etags = [(A, 2), (B, 3), (C, 4)].map(|(node, n)| put(&mut play, node, n).unwrap());
+    let fences = etags.each_ref().map(|answer| match answer {
+        Answer::Written { etag, .. } => fence_of(etag).unwrap(),
+        other => panic!("{other:?}"),
+    });
+    assert!(u64::from(u32::MAX) < fences[0] && fences.is_sorted_by(|a, b| a < b));
+    assert_eq!(put(&mut play, A, 3).unwrap(), etags[1]);
+    play.run("tick 2s");
+    play.run("save a registers/k");
+    let merged = play.run("b merge");
+    assert!(merged.starts_with("written"), "{merged}");
 
     play.run("a delete registers/k");
     play.run("tick 30s");
@@ -267,6 +320,9 @@ fn broken_pages_of_request_ids_are_noticed() {
         let are_recognized = retries_are_recognized_after_restarts(rules, "page=200", loses_disks);
         assert!(!are_recognized, "{mutant:?}");
     }
+    assert!(!replaces_a_later_timestamp(Rules::without(
+        Mutant::LastVersionUnordered
+    )));
     let early = Rules::without(Mutant::RequestIdsPagedBeforeFormat3);
     let mut play = cluster(early, "format=2");
     put_all(&mut play, A, 1..21);

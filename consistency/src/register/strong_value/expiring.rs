@@ -2,13 +2,13 @@
 
 use super::{Action, Operation, Place};
 use crate::topology::ValueType;
-use crate::value::{Actor, Element, Overflow, State, StrongDot, Update, Writer};
+use crate::value::{Actor, Element, Overflow, State, Update, Writer};
 
 /// The change that an operation makes to a row in state `before`. Returns `None` if expiry plays no part in the write.
 pub(super) fn change(
     before: Option<&State>,
     operation: &Operation,
-    dot: StrongDot,
+    added: impl FnOnce() -> Element,
     place: Place,
 ) -> Option<Result<State, Overflow>> {
     let writer = Writer {
@@ -23,7 +23,7 @@ pub(super) fn change(
     let update = match (&operation.action, place.value_type) {
         (Action::Increment(amount), ValueType::Counter) => Update::Increment(*amount),
         (Action::Delete | Action::RemoveElement, ValueType::Counter) => Update::Reset,
-        (Action::AddElement, ValueType::Set) => Update::Add(Element::strongly_added(dot)),
+        (Action::AddElement, ValueType::Set) => Update::Add(added()),
         (Action::RemoveElement, ValueType::Set) => Update::Remove,
         _ => return None,
     };

@@ -427,25 +427,37 @@ fn remembering_all_sessions_costs_a_known_number_of_bytes() {
 }
 
 #[test]
-fn the_last_strong_version_is_used_once_and_later_writes_are_rejected() {
-    let one = Bytes::from_static(b"one");
-    for (value_type, action) in [
-        (ValueType::Register, Action::Put(one.clone())),
-        (ValueType::Multi, Action::Put(one)),
-        (ValueType::Set, Action::AddElement),
+fn every_type_stays_writable_after_the_last_strong_version() {
+    let put = |text: &'static str| Action::Put(text.into());
+    let replace = |text: &'static str| Action::CompareAndSet(Expect::Absent, Some(text.into()));
+    for (value_type, add, remove) in [
+        (ValueType::Register, put("one"), Action::Delete),
+        (ValueType::Multi, replace("one"), Action::Delete),
+        (ValueType::Set, Action::AddElement, Action::RemoveElement),
     ] {
         let mut value = StrongValue {
-            strong_version: u32::MAX - 1,
+            strong_version: u32::MAX - 2,
             ..StrongValue::default()
         };
-        let group = [operation(action, None)];
-        let last = apply(&mut value, &group, place(1, value_type));
-        assert!(matches!(last[..], [Outcome::Done { .. }]), "{value_type:?}");
-        let state = value.state.clone();
-        let rejected = apply(&mut value, &group, place(2, value_type));
-        assert_eq!(rejected, [Outcome::Overflow], "{value_type:?}");
-        assert_eq!(value.state, state);
-        assert!(value.is_out_of_versions());
+        let mut replica: Option<State> = None;
+        for (n, action) in (1..=10).zip([add, remove].into_iter().cycle()) {
+            // The proposers' clocks run backwards.
+            let place = Place {
+                hlc: Hlc(1000 - n),
+                ..place(n, value_type)
+            };
+            let done = apply(&mut value, &[operation(action, None)], place);
+            assert!(matches!(done[..], [Outcome::Done { .. }]), "{value_type:?}");
+            let state = value.state.as_ref().unwrap();
+            let replica = replica.get_or_insert_with(|| state.clone());
+            replica.merge(state);
+            assert_eq!(replica, state, "{value_type:?}, write {n}");
+            assert_eq!(
+                state.is_found(place.hlc),
+                n % 2 == 1,
+                "{value_type:?}, write {n}"
+            );
+        }
     }
 }
 
@@ -459,7 +471,6 @@ fn a_counter_accepts_increments_after_the_last_strong_version() {
         increment(&mut value, n, None);
     }
     assert_eq!((total(&value), value.strong_version), (3, u32::MAX));
-    assert!(!value.is_out_of_versions());
     let watermark = value.watermark(Ballot::ZERO);
     assert_eq!(watermark.strong_version, COLLECTED_VERSION_MAX);
 }

@@ -64,7 +64,7 @@ impl Replica {
             }
             return;
         }
-        if let Some(refusal) = self.lost_to(&job.request) {
+        if let Some(refusal) = self.unreported_loss(job) {
             turn.note(Note::SessionLost);
             self.finish(turn, id, Err(refusal));
             return;

@@ -16,9 +16,6 @@ use crate::version::{Dot, Tag};
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 
-/// No row comes near it, and there is room for as many again.
-const STRONG_VERSION_MAX: u32 = u32::MAX / 2;
-
 impl Replica {
     /// Rejects a row of another cluster that some nodes of this cluster cannot decode yet. Such a row must not be logged or
     /// forwarded.
@@ -50,10 +47,6 @@ impl Replica {
             let message = format!(
                 "the backup contains a value that exceeds the limit of {VALUE_BYTES_MAX} bytes"
             );
-            return Err(Refusal::not_applied(Reason::Invalid, message));
-        }
-        if state.strong_version() > STRONG_VERSION_MAX {
-            let message = "the backup contains a row whose strong version number is out of range";
             return Err(Refusal::not_applied(Reason::Invalid, message));
         }
         self.clock.adopt(state.written_at()).map_err(|ahead| {

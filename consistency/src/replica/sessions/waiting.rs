@@ -25,6 +25,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, unknown};
+use crate::replica::sessions::losses::{context_of, session_lost};
 use crate::replica::sessions::waiters::Awaited;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
@@ -32,10 +33,6 @@ use crate::replica::{Replica, Standing, Timer};
 const TAKER_AWAY: &str = "the first attempt may have been applied by an unreachable node, which either accepted that \
     attempt or issued the clock value in the request id; read the key to check. For a new request, use this node's \
     server clock";
-
-const LOST: &str = "a region lost its disk and its most recently acknowledged writes, which this session may have seen; \
-                    read any data that you depend on again. This error is reported once, and the session remains \
-                    usable";
 
 const REMOVED: &str = "this node was removed from the cluster; try another node";
 
@@ -190,16 +187,6 @@ impl Replica {
         }
     }
 
-    /// The refusal of a session that may have seen what was lost with a disk. It is told once: the refusal's context goes on
-    /// behind that.
-    pub(crate) fn lost_to(&self, request: &Request) -> Option<Refusal> {
-        let context = self.beyond_gaps(&request.context)?;
-        Some(Refusal {
-            context,
-            ..Refusal::not_applied(Reason::SessionLost, LOST)
-        })
-    }
-
     /// Whether the stage that a client's token names lets its job go on. Of a later one than is known here, others may have written
     /// than this node thinks: the job waits. Of one before a node was given up, the session may have seen what is lost, and is told once.
     pub(crate) fn admits_stage(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
@@ -216,16 +203,9 @@ impl Replica {
         let is_early = stage > moves.since && is_held_to_it;
         let saw = |(region, at): (&RegionId, &u64)| stage < *at && context.get(*region) > Hlc::ZERO;
         if moves.losses.iter().any(saw) && !self.rules.broken(Mutant::GivenUpUntold) {
-            let context = context.clone();
+            let refusal = session_lost(context.clone());
             turn.note(Note::SessionLost);
-            self.finish(
-                turn,
-                id,
-                Err(Refusal {
-                    context,
-                    ..Refusal::not_applied(Reason::SessionLost, LOST)
-                }),
-            );
+            self.finish(turn, id, Err(refusal));
             return false;
         }
         if let Some(job) = self
@@ -247,29 +227,9 @@ impl Replica {
 
     /// Lets a client's token name the newest stage that it or this node knows.
     pub(crate) fn name_stage(&self, job: &Job, result: &mut Result<Reply, Refusal>) {
-        let context = match result {
-            Ok(reply) => &mut reply.context,
-            Err(refusal) => &mut refusal.context,
-        };
+        let context = context_of(result);
         if !context.is_empty() {
             context.set_stage(job.token_stage.max(self.moves().since));
-        }
-    }
-
-    /// What was lost with a disk is no cause of what a session is shown, unless it may have seen it itself.
-    pub(crate) fn forget_lost_causes(
-        &self,
-        request: &Request,
-        result: &mut Result<Reply, Refusal>,
-    ) {
-        let context = match result {
-            Ok(reply) => &mut reply.context,
-            Err(refusal) => &mut refusal.context,
-        };
-        if let Some(beyond) = self.beyond_gaps(context)
-            && self.beyond_gaps(&request.context).is_none()
-        {
-            *context = beyond;
         }
     }
 

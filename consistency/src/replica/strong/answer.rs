@@ -180,10 +180,6 @@ fn answer(
              first, so the write may already have been applied; read the key to check. Concurrent writes need different \
              `session` numbers",
         )),
-        Outcome::Overflow if proposal.value.is_out_of_versions() => Err(Refusal::not_applied(
-            Reason::Overflow,
-            "this key has reached the limit of 4,294,967,295 strong writes, so the write was not applied; use another key",
-        )),
         Outcome::Overflow => Err(overflow(crate::value::Overflow)),
         Outcome::TooManySiblings => Err(unwritable(Unwritable::TooMany)),
         Outcome::BundleFull => Err(bundle_full()),

@@ -128,7 +128,7 @@ pub(crate) struct Cluster {
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
-pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_3;
+pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_4;
 
 /// How long a node votes before the late writes from its outdated store are merged.
 const MERGED_AFTER: Duration = Duration::from_secs(3);

@@ -7,7 +7,9 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use hansa_consistency::key::{Order, Row, ShardId};
 use hansa_consistency::layout;
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
+use hansa_consistency::replica::Discard;
 use hansa_consistency::version::{Origin, Seq};
 
 type Key = (Family, Bytes);
@@ -61,6 +63,16 @@ impl Disk {
     /// Makes the checksum of a log entry fail.
     pub(crate) fn damage_entry(&mut self, key: Bytes) {
         self.damaged.insert((Family::Log, key));
+    }
+
+    /// Gives up damaged shards, as a node does before it starts.
+    pub(crate) fn discard(&mut self, discard: &Discard, rules: Rules) {
+        for (family, shard) in discard.records() {
+            self.durable
+                .retain(|key, _| key.0 != family || !key.1.starts_with(&shard.prefix()));
+        }
+        self.write(discard.metadata(self, rules).expect("intact metadata"));
+        self.sync();
     }
 
     fn look(&self, key: &Key) -> Result<(), Damaged> {

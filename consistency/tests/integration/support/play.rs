@@ -31,6 +31,7 @@
 //!      &LABEL                              does not wait; the outcome is printed when it arrives
 //! save NODE KEY                            saves the row like a backup, which survives `cluster`; sets: KEY ELEMENT
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
+//! merge_token SESSION OTHER            merges the token of OTHER into that of SESSION
 //! tick TIME                                advances time
 //! cut A>B, cut A-B                         silently drops messages, in one direction or both
 //! down A-B, isolate NODE, heal             breaks connections and notifies both ends; restores all links
@@ -41,6 +42,7 @@
 //! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
 //! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
 //! destroy NODE                             destroys the stopped node's disk
+//! discard NODE KEY, discard_log NODE KEY  the stopped node gives up the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
 //! restore NODE                             restores the whole copy, including the identity file
 //! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock
@@ -78,7 +80,7 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader};
 use hansa_consistency::record::{Record, RequestId};
 use hansa_consistency::register::Alteration;
-use hansa_consistency::replica::{Obstacle, PairProgress, Retention, digest};
+use hansa_consistency::replica::{Discard, Obstacle, PairProgress, Retention, digest};
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
@@ -161,7 +163,7 @@ impl Play {
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "held" | "deliver" | "drop" | "repeat" | "release" => self.mail(&words),
             "freeze" | "sync" | "crash" | "start" | "destroy" | "copy" | "rewind" | "restore"
-            | "clock" | "epoch" | "evict" => self.machine(&words),
+            | "clock" | "epoch" | "evict" | "discard" | "discard_log" => self.machine(&words),
             "lose" | "damage" | "revert" | "repair" | "compare" | "repairs" => self.rows(&words),
             "show" | "conflicts" | "logs" | "stored" | "status" | "digests" | "notes" => {
                 self.look(&words)
@@ -175,6 +177,12 @@ impl Play {
                 readers::damage_entry(&mut self.cluster, node, &words)
             }
             "save" => self.save(&words),
+            "merge_token" => {
+                let other = self.sessions[words.at(2)].clone();
+                let session = self.sessions.get_mut(words.at(1)).expect("a session");
+                session.join(&other);
+                Vec::new()
+            }
             _ => self.request(&words),
         };
         shown.extend(self.show_outcomes());
@@ -456,7 +464,7 @@ impl Play {
         };
         if let Some(name) = &open.session {
             let session = self.sessions.entry(name.clone()).or_default();
-            session.join(context);
+            session.advance(context);
         }
         if let Some(name) = &open.etag {
             self.etags.insert(name.clone(), etag);
@@ -563,6 +571,15 @@ impl Play {
             "crash" => self.cluster.crash(node),
             "start" => self.cluster.start(node),
             "destroy" => self.cluster.destroy_disk(node),
+            "discard" | "discard_log" => {
+                let shard = words::row(words.at(2), None).expect("a key").shard();
+                let mut discard = Discard::default();
+                match words.at(0) {
+                    "discard" => discard.shards.insert(shard),
+                    _ => discard.logs.insert(shard),
+                };
+                machine.disk.discard(&discard, self.rules);
+            }
             "copy" => machine.keep(),
             "rewind" => machine.rewind(),
             "restore" => machine.restore(),

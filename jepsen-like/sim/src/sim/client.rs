@@ -387,12 +387,12 @@ pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, R
                 reason => reason.name().to_owned(),
             });
             if refusal.reason == Reason::SessionLost && record.session.is_some() {
-                process.context.join(&refusal.context);
+                process.context.advance(&refusal.context);
             }
             if refusal.reason == Reason::ConditionFailed {
                 record.etag = etag(&refusal.etag);
                 if record.session.is_some() {
-                    process.context.join(&refusal.context);
+                    process.context.advance(&refusal.context);
                 }
             }
         }

@@ -11,8 +11,10 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::layout;
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
 use hansa_consistency::record::Record;
+use hansa_consistency::replica::Discard;
 use hansa_consistency::version::{Origin, Seq};
 
 type Key = (Family, Bytes);
@@ -158,6 +160,25 @@ impl Disk {
     pub fn wipe(&mut self) -> Vec<LostEntry> {
         self.crash(0);
         std::mem::take(self).into_entries().collect()
+    }
+
+    /// Simulates a power loss, after which the node discards damaged shards. Returns their log entries that had been durable.
+    pub(super) fn discard(&mut self, discard: &Discard, rules: Rules) -> Vec<LostEntry> {
+        self.crash(0);
+        let mut gone = Disk::default();
+        for (family, shard) in discard.records() {
+            let is_in_shard = |key: &Bytes| key.starts_with(&shard.prefix());
+            let rows = self
+                .rows
+                .extract_if(.., |key, _| key.0 == family && is_in_shard(&key.1));
+            gone.rows.extend(rows);
+            gone.dropped
+                .extend(self.dropped.extract_if(.., |key, _| is_in_shard(key)));
+        }
+        self.write(&discard.metadata(self, rules).unwrap_or_default());
+        // A lost tail must not undo only a part of this.
+        self.groups.clear();
+        gone.into_entries().collect()
     }
 
     /// Returns all log entries, including dropped entries.

@@ -326,6 +326,9 @@ impl World {
     fn change_data(&mut self, id: NodeId, data: Data) {
         self.end_process(id, usize::MAX);
         let place = self.random.below(u64::MAX);
+        if data == Data::Wipe && self.discard_shards(id, place) {
+            return;
+        }
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };

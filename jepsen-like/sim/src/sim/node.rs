@@ -156,6 +156,8 @@ pub struct Node {
     pub greeted: Hlc,
     /// Whether it has lost synced data.
     pub lost_data: bool,
+    /// Whether its only loss was limited to shards that have other voters.
+    pub(super) is_loss_partial: bool,
     /// The retention settings of its logs.
     pub retention: Retention,
     /// The batch sizes of its next start.
@@ -227,6 +229,7 @@ impl Node {
             release_us: 0,
             greeted: Hlc::ZERO,
             lost_data: false,
+            is_loss_partial: false,
             retention: Retention::default(),
             batches: BatchSizes::default(),
             work: None,
@@ -378,7 +381,7 @@ impl Node {
     /// durable.
     pub fn put_aside(&mut self) -> Vec<LostEntry> {
         self.renew_incarnation();
-        (self.rebuilt, self.lost_data) = (true, true);
+        (self.rebuilt, self.lost_data, self.is_loss_partial) = (true, true, false);
         self.disk.wipe()
     }
 
@@ -423,7 +426,7 @@ impl Node {
         let Some(kept) = self.kept.clone() else {
             return Vec::new();
         };
-        self.lost_data = true;
+        (self.lost_data, self.is_loss_partial) = (true, false);
         self.start = kept.start;
         self.incarnation = kept.incarnation;
         self.disk.restore(&kept.disk)
@@ -460,10 +463,11 @@ impl Node {
         match damage {
             Damage::Tail(tail) => {
                 self.lost_data |= tail > 0;
+                self.is_loss_partial &= tail == 0;
                 self.disk.crash(tail)
             }
             Damage::Whole => {
-                self.lost_data = true;
+                (self.lost_data, self.is_loss_partial) = (true, false);
                 // A fresh identity.
                 self.start = 0;
                 self.renew_incarnation();

@@ -39,8 +39,8 @@ fn violation(world: &World, node: &Node) -> Option<String> {
         voters.eq([&node.id])
     };
     let expected: Vec<ShardId> = match stored(layout::READMITTED) {
-        Some(_) => topology.shards().filter(is_only_voter).collect(),
-        None => Vec::new(),
+        Some(_) if !node.is_loss_partial => topology.shards().filter(is_only_voter).collect(),
+        _ => Vec::new(),
     };
     let is_rejected = |shard: &ShardId| {
         let stream = replica.resolved(now, shard.keyspace, ChangeLevel::Eventual);

@@ -9,6 +9,7 @@
 //! - `reading.rs`: drives the change stream readers.
 //! - `configure.rs`: sets up the topology and proposes configurations.
 //! - `moves.rs`: changes the topology, which causes rebalancing.
+//! - `discard.rs`: limits a loss to some of a node's shards.
 //! - `evictions.rs`: evicts a region and handles its return.
 //! - `end.rs`: tests for convergence and records the final state.
 
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_CONFIGURED};
+use hansa_consistency::configuration::{FORMAT_4, FORMAT_CONFIGURED};
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
@@ -51,6 +52,7 @@ mod answers;
 mod cancelling;
 mod configure;
 mod custom_clients;
+mod discard;
 mod end;
 mod evictions;
 mod interruptions;
@@ -657,7 +659,7 @@ impl World {
             self.feed(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
-            self.feed(id, Event::Format(FORMAT_3));
+            self.feed(id, Event::Format(FORMAT_4));
         } else if self.profile.configure_us + self.profile.move_us > 0 {
             self.feed(id, Event::Format(FORMAT_CONFIGURED));
         }

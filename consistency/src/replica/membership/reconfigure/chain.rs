@@ -277,6 +277,11 @@ impl Replica {
         self.membership.format >= u64::from(crate::configuration::FORMAT_3)
     }
 
+    /// Whether all nodes read stored format 4.
+    pub(crate) fn writes_format_4(&self) -> bool {
+        self.membership.format >= u64::from(crate::configuration::FORMAT_4)
+    }
+
     /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {

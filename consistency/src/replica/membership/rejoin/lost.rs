@@ -20,7 +20,9 @@
 //! 3. `lost/own_logs.rs`: recovering the node's own logs, and readmission.
 //! 4. `lost/gaps.rs`: recording writes that are permanently lost.
 //! 5. `lost/unrecoverable.rs`: shards of which the node was the only voter.
+//! 6. `lost/discard.rs`: limiting a loss to the shards that a damaged file held.
 
+pub(crate) mod discard;
 mod gaps;
 pub(crate) mod obstacle;
 mod own_logs;
@@ -277,7 +279,12 @@ impl Replica {
         if let RecoveryPhase::Clock(lost_before) = loss.part
             && self.clock.last().max(wall) > lost_before
         {
-            let all = self.shards.keys().map(|it| (*it, Bytes::new()));
+            let (me, unrecoverable) = (self.me.node, &self.membership.unrecoverable);
+            let lost = self
+                .shards
+                .iter()
+                .filter(|it| !unrecoverable.is_intact(me, it.1));
+            let all = lost.map(|(shard, _)| (*shard, Bytes::new()));
             loss.part = RecoveryPhase::Slots(lost_before, all.collect());
         }
         if let Some(lost_before) = self.drop_own_slots(turn) {

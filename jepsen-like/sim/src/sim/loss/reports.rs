@@ -195,10 +195,13 @@ fn uninformed_read(world: &World, witness: &Witness<'_>) -> Option<String> {
     }
     let key = key_of(witness.row)?;
     let later = records[witness.line + 1..].iter();
-    // An eventual write sends no token. Its client merges the token of the reply, which can move the session past the lost range.
+    // An eventual write sends no token, and its client merges the token of the reply. That moves a token without a loss mark past
+    // the lost range.
+    let has_mark = witness.token.loss_mark().is_some();
     let mut uninformed = later
         .filter(|it| it.session == first.session)
-        .take_while(|it| it.token_out.is_none() && !failed_with(it, Reason::SessionLost));
+        .take_while(|it| has_mark || it.token_out.is_none())
+        .take_while(|it| !failed_with(it, Reason::SessionLost));
     let reads_shard = |record: &Record| {
         let own_key = record.key.as_deref().filter(|_| !record.op.is_several());
         let row = own_key
@@ -208,6 +211,7 @@ fn uninformed_read(world: &World, witness: &Witness<'_>) -> Option<String> {
     };
     let read = uninformed.find(|it| {
         it.status == Status::Ok
+            && it.token_out.is_none()
             && !it.op.is_write()
             && it.invoke_ns > witness.lost.at_ns
             && reads_shard(it)

@@ -52,6 +52,12 @@ impl Replica {
         };
         let is_told = known.gaps.get(&me).is_some_and(|it| it.contains(&gap));
         if !is_told && !self.membership.deciding.has_proposal() {
+            // A session's loss mark relies on gaps entering the configuration in the order of their ends.
+            let to = gap.to.max(Hlc(self.newest_gap_end().0 + 1));
+            let gap = Gap { to, ..gap };
+            if let Some(votes) = self.membership.vote_recovery_mut() {
+                votes.gap = Some(gap);
+            }
             self.propose_change(turn, Change::Gap(me, gap));
         }
         is_told
@@ -64,6 +70,13 @@ impl Replica {
     pub(crate) fn follow_gaps(&mut self, before: Option<&Configuration>, now: &Configuration) {
         for (node, gaps) in &now.gaps {
             if before.and_then(|it| it.gaps.get(node)) != Some(gaps) {
+                debug_assert!(
+                    before.is_none_or(|it| {
+                        let mut earlier = it.gaps.values().flatten();
+                        earlier.all(|old| gaps.last().is_some_and(|new| old.to < new.to))
+                    }),
+                    "a new gap must end after all earlier gaps"
+                );
                 self.forget_stated(*node);
             }
         }
@@ -74,6 +87,11 @@ impl Replica {
         let all = self.configuration().into_iter().flat_map(|it| &it.gaps);
         let decided = all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)));
         decided.chain(self.gaps_of_format_1())
+    }
+
+    /// The latest end of any known gap, or zero.
+    pub(crate) fn newest_gap_end(&self) -> Hlc {
+        self.gaps().map(|it| it.1.to).max().unwrap_or(Hlc::ZERO)
     }
 
     /// Whether a node is a replica of a shard, or has left the cluster.

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::key::{KeyspaceId, ShardId};
+use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
@@ -27,7 +27,11 @@ pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can r
 
 /// The recorded shards, each with whether any data of its keyspace survived.
 #[derive(Debug, Default)]
-pub(crate) struct UnrecoverableShards(BTreeMap<ShardId, bool>);
+pub(crate) struct UnrecoverableShards {
+    shards: BTreeMap<ShardId, bool>,
+    /// Whether the current loss spared the shards that have no other voter (`discard.rs`).
+    is_loss_partial: bool,
+}
 
 impl UnrecoverableShards {
     pub(crate) fn load(reader: &dyn Reader) -> Result<UnrecoverableShards, Damaged> {
@@ -35,7 +39,22 @@ impl UnrecoverableShards {
         read_named::<u64>(reader, layout::UNRECOVERABLE, |key, has_data| {
             shards.extend(layout::unrecoverable_of(key).map(|shard| (shard, has_data != 0)));
         })?;
-        Ok(UnrecoverableShards(shards))
+        Ok(UnrecoverableShards {
+            shards,
+            is_loss_partial: reader.get(Family::Meta, layout::PARTIAL_LOSS)?.is_some(),
+        })
+    }
+
+    /// Whether `node` is the only voter of a shard, and still has the shard's rows and votes in spite of the current loss.
+    pub(super) fn is_intact(&self, node: NodeId, held: &Shard) -> bool {
+        self.is_loss_partial && held.placement.servers().nodes().eq([node])
+    }
+
+    /// Ends the current loss. A later loss is complete unless it is marked again.
+    pub(super) fn end_loss(&mut self, turn: &mut Turn<'_>) {
+        if std::mem::take(&mut self.is_loss_partial) {
+            turn.delete(Family::Meta, layout::PARTIAL_LOSS.into());
+        }
     }
 }
 
@@ -51,14 +70,15 @@ impl Replica {
             let held = self.shards.keys().copied();
             return held.filter(is_unrecoverable).collect();
         }
-        let recorded = self.membership.unrecoverable.0.keys().copied();
+        let recorded = self.membership.unrecoverable.shards.keys().copied();
         recorded.filter(is_unrecoverable).collect()
     }
 
     /// Whether this node holds a shard and was its only voter when it lost data.
     pub(crate) fn is_unrecoverable(&self, shard: ShardId) -> bool {
-        let is_recorded = self.membership.unrecoverable.0.contains_key(&shard);
-        let is_lost = |held: &Shard| is_recorded || self.is_only_voter(held);
+        let is_recorded = self.membership.unrecoverable.shards.contains_key(&shard);
+        let is_intact = |held| self.membership.unrecoverable.is_intact(self.me.node, held);
+        let is_lost = |held| is_recorded || (self.is_only_voter(held) && !is_intact(held));
         (is_recorded || self.membership.loss.is_some())
             && self.shards.get(&shard).is_some_and(is_lost)
             && !self.rules.broken(Mutant::LostKeyspaceServed)
@@ -96,7 +116,7 @@ impl Replica {
         if !self.is_unrecoverable(shard) {
             return Ok(());
         }
-        let has_data = || match self.membership.unrecoverable.0.get(&shard) {
+        let has_data = || match self.membership.unrecoverable.shards.get(&shard) {
             Some(has_data) => *has_data,
             None => self.has_surviving_data(shard.keyspace),
         };
@@ -121,7 +141,7 @@ impl Replica {
 
     /// Whether the current rebalancing would give an unrecoverable shard to other replicas or voters.
     pub(crate) fn moves_unrecoverable_shard(&self) -> bool {
-        let recorded = self.membership.unrecoverable.0.keys();
+        let recorded = self.membership.unrecoverable.shards.keys();
         let mut held = recorded.filter_map(|shard| self.shards.get(shard));
         held.any(|it| it.placement.has_other_replicas())
             && !self.rules.broken(Mutant::LostKeyspaceMoved)
@@ -134,7 +154,7 @@ impl Replica {
             let found = *surviving
                 .entry(shard.keyspace)
                 .or_insert_with(|| self.has_surviving_data(shard.keyspace));
-            let recorded = &mut self.membership.unrecoverable.0;
+            let recorded = &mut self.membership.unrecoverable.shards;
             let has_data = u64::from(*recorded.entry(shard).or_insert(found));
             if !self.rules.broken(Mutant::LostKeyspaceForgotten) {
                 turn.store(Family::Meta, layout::unrecoverable(shard), &has_data);
@@ -145,7 +165,7 @@ impl Replica {
     /// Deletes the records of shards that this node no longer holds.
     pub(super) fn forget_released_unrecoverable(&mut self, turn: &mut Turn<'_>) {
         let shards = &self.shards;
-        self.membership.unrecoverable.0.retain(|shard, _| {
+        self.membership.unrecoverable.shards.retain(|shard, _| {
             let is_held = shards.contains_key(shard);
             if !is_held {
                 turn.delete(Family::Meta, layout::unrecoverable(*shard));

@@ -1,0 +1,110 @@
+//! Limits a data loss to the shards that a damaged file held. The caller runs this on a store before it opens the replica.
+//!
+//! A shard that has lost some records is useless, because its log positions claim writes that its rows lack. The node therefore
+//! deletes all records of that shard, and recovers as after any loss. The shard is then copied from a peer. The other shards keep their
+//! rows and logs, as in an old disk image, so they only fetch the entries that they lack.
+//!
+//! A shard without another voter cannot be copied, and is never discarded. Its votes are intact, so it keeps them, and is served again
+//! when the node is readmitted.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::codec::Encode;
+use crate::configuration::Configuration;
+use crate::key::{NodeId, ShardId};
+use crate::layout;
+use crate::mutants::{Mutant, Rules};
+use crate::port::{Damaged, Family, Reader, Write};
+use crate::replica::shard::LogStates;
+use crate::replica::stored::read_named;
+use crate::topology::Topology;
+
+/// The shards of which `node` is the only voter, in `topology` or before the rebalancing that `configuration` has in progress.
+pub fn only_voter_shards(
+    node: NodeId,
+    topology: &Topology,
+    configuration: Option<&Configuration>,
+) -> BTreeSet<ShardId> {
+    let under_way = configuration.and_then(|it| it.moves.under_way.as_ref());
+    let topologies = under_way.map(|it| &*it.from).into_iter().chain([topology]);
+    let of = |topology: &Topology| -> Vec<ShardId> {
+        let shards = topology.shards();
+        let is_only_voter = |shard: &ShardId| topology.voters(*shard).nodes().eq([node]);
+        shards.filter(is_only_voter).collect()
+    };
+    topologies.flat_map(of).collect()
+}
+
+/// The damaged parts of a store that a node gives up.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Discard {
+    /// Shards that lose all records. Each must have another voter.
+    pub shards: BTreeSet<ShardId>,
+    /// Shards that have no other voter, and lose only their log entries. The rows contain the effects of those entries.
+    pub logs: BTreeSet<ShardId>,
+}
+
+impl Discard {
+    /// The records to delete, as a family and the shard whose prefix their keys have.
+    pub fn records(&self) -> impl Iterator<Item = (Family, ShardId)> + '_ {
+        let families = |shard| [Family::Data, Family::Slot, Family::Log].map(|it| (it, shard));
+        let logs = self.logs.iter().map(|shard| (Family::Log, *shard));
+        self.shards.iter().copied().flat_map(families).chain(logs)
+    }
+
+    /// The changes to the metadata, which must be one batch. The replica may be opened when they and the deletion of
+    /// [`Discard::records`] are durable. Both steps can be repeated after a crash.
+    ///
+    /// # Errors
+    /// The metadata is damaged.
+    pub fn metadata(&self, reader: &dyn Reader, rules: Rules) -> Result<Vec<Write>, Damaged> {
+        let write = |key: Bytes, value| Write {
+            family: Family::Meta,
+            key,
+            value,
+        };
+        let mut writes = Vec::new();
+        read_named::<LogStates>(reader, layout::LOGS, |key, before| {
+            let Some((first, _)) = layout::log_states_of(key) else {
+                return;
+            };
+            let (mut after, shard) = (before.clone(), |index| ShardId { index, ..first });
+            after.0.retain(|(index, _)| {
+                !self.shards.contains(&shard(*index))
+                    || rules.broken(Mutant::DiscardKeepsLogPositions)
+            });
+            for (index, log) in &mut after.0 {
+                if self.logs.contains(&shard(*index)) {
+                    (log.logged, log.dropped, log.bytes) = (log.applied, log.applied, 0);
+                }
+            }
+            if after != before {
+                writes.push(write(Bytes::copy_from_slice(key), Some(after.to_record())));
+            }
+        })?;
+        for shard in &self.shards {
+            let keys = [
+                layout::epoch,
+                layout::seals,
+                layout::snapshot,
+                layout::forgotten,
+            ];
+            writes.extend(keys.map(|key| write(key(*shard), None)));
+        }
+        // Without this record, a shard's change history begins at the applied positions.
+        let histories = self.shards.iter().chain(&self.logs);
+        writes.extend(histories.map(|shard| write(layout::history(*shard), None)));
+        let was_lost = reader.get(Family::Meta, layout::LOST)?.is_some()
+            && !rules.broken(Mutant::DiscardHidesEarlierLoss);
+        if !self.shards.is_empty() && !was_lost {
+            writes.push(write(layout::LOST.into(), Some(1u64.to_record())));
+            if !rules.broken(Mutant::DiscardLosesOwnShards) {
+                writes.push(write(layout::PARTIAL_LOSS.into(), Some(1u64.to_record())));
+            }
+        }
+        Ok(writes)
+    }
+}

@@ -1,0 +1,107 @@
+//! Reports lost writes to each session that may have seen one, exactly once.
+//!
+//! A session may have seen a write of a [`Gap`] in two cases:
+//!
+//! * Its token's value for the region is inside the gap.
+//! * That value is past the start of the gap, and the token's loss mark is before the end of the gap. The session has then moved on
+//!   through a node that did not know the gap yet, or through a merge with a newer token.
+//!
+//! Only the node that receives a client's request sees the loss mark. It checks the mark again when it replies, because it may have
+//! learned of a gap in the meantime. That also covers forwarded requests: a node does not process a peer's reply before it has that
+//! peer's configuration.
+//!
+//! One mark stands for all earlier gaps, because gaps enter the configuration in the order of their ends
+//! (`membership/rejoin/lost/gaps.rs`).
+
+use crate::clock::Hlc;
+use crate::effect::Note;
+use crate::gap::Gap;
+use crate::mutants::Mutant;
+use crate::request::{Reason, Refusal, Reply, Request};
+use crate::session::Context;
+
+use crate::replica::Replica;
+use crate::replica::pending::Job;
+use crate::replica::step::Turn;
+
+const LOST: &str = "a region lost its disk and its most recently acknowledged writes, which this session may have seen; \
+                    read any data that you depend on again. This error is reported once, and the session remains \
+                    usable";
+
+/// The error that reports a loss. The session continues with `context`.
+pub(super) fn session_lost(context: Context) -> Refusal {
+    Refusal {
+        context,
+        ..Refusal::not_applied(Reason::SessionLost, LOST)
+    }
+}
+
+pub(super) fn context_of(result: &mut Result<Reply, Refusal>) -> &mut Context {
+    match result {
+        Ok(reply) => &mut reply.context,
+        Err(refusal) => &mut refusal.context,
+    }
+}
+
+impl Replica {
+    /// The error for a job whose session may have seen a lost write and has not been notified.
+    pub(crate) fn unreported_loss(&self, job: &Job) -> Option<Refusal> {
+        let context = &job.request.context;
+        let mark = job
+            .loss_mark
+            .filter(|_| !self.rules.broken(Mutant::LossMarkIgnored));
+        let was_passed = |(node, gap): (_, &Gap)| {
+            let region = self.topology.region_of(node);
+            mark.is_some_and(|it| it < gap.to)
+                && region.is_some_and(|it| context.get(it) > gap.from)
+        };
+        let beyond = self.beyond_gaps(context);
+        let beyond = beyond.or_else(|| self.gaps().any(was_passed).then(|| context.clone()));
+        beyond.map(session_lost)
+    }
+
+    /// Sets the loss mark of a reply to a client. A read fails instead if its session has an unreported loss. A write may have been
+    /// applied, so it keeps its outcome and the old mark, and the session's next request fails.
+    pub(crate) fn mark_losses(
+        &self,
+        turn: &mut Turn<'_>,
+        job: &Job,
+        result: &mut Result<Reply, Refusal>,
+    ) {
+        if !self.writes_format_4() && job.loss_mark.is_none() {
+            return;
+        }
+        let is_reported = matches!(result, Err(it) if it.reason == Reason::SessionLost);
+        let mut mark = self.newest_gap_end().max(job.loss_mark.unwrap_or_default());
+        if let Some(refusal) = self.unreported_loss(job)
+            && !self.rules.broken(Mutant::LossMarkRaisedInFlight)
+        {
+            if is_reported {
+                context_of(result).join(&refusal.context);
+            } else if result.is_ok() && job.request.command.is_read() {
+                turn.note(Note::SessionLost);
+                *result = Err(refusal);
+            } else {
+                mark = job.loss_mark.unwrap_or(Hlc::ZERO);
+            }
+        }
+        let context = context_of(result);
+        if !context.is_empty() {
+            context.set_loss_mark(Some(mark));
+        }
+    }
+
+    /// Moves a reply's context past the gaps, unless the session itself may have seen a lost write. A row can depend on such a write.
+    pub(crate) fn forget_lost_causes(
+        &self,
+        request: &Request,
+        result: &mut Result<Reply, Refusal>,
+    ) {
+        let context = context_of(result);
+        if let Some(beyond) = self.beyond_gaps(context)
+            && self.beyond_gaps(&request.context).is_none()
+        {
+            *context = beyond;
+        }
+    }
+}
