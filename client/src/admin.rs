@@ -31,7 +31,7 @@ pub use hansa_proto::v1::{
 };
 
 pub use hansa_proto::v1::{
-    ArchivedRow, RestoreProgressReply, RestoreProgressRequest, RestoreRowsReply,
+    ArchivedRow, CompactReply, RestoreProgressReply, RestoreProgressRequest, RestoreRowsReply,
     RestoreRowsRequest, UndoOutcome, UndoRowsReply, UndoRowsRequest,
 };
 
@@ -239,6 +239,18 @@ impl Admin {
             RepairStart::Compare | RepairStart::Unspecified => Applied::No,
         };
         self.bounded(client.repair(request), lost).await
+    }
+
+    /// Returns the progress of the last requested compaction. If `start` is true, first requests a compaction, which
+    /// returns the disk space of deleted and overwritten data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node does not respond in time. The compaction may have started anyway.
+    pub async fn compact(&self, start: bool) -> Result<CompactReply, Error> {
+        let mut client = self.client.clone();
+        self.bounded(client.compact(v1::CompactRequest { start }), Applied::No)
+            .await
     }
 
     /// Evicts another region that will be down for a long time. The cluster then garbage-collects

@@ -128,7 +128,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The store of {{ $labels.node }} is damaged and needs a rebuild"
+          summary: "The store of {{ $labels.node }} is damaged and has not healed itself"
           runbook: docs/operate/runbooks.md#hansastoredamaged
       - alert: HansaMoveWaits
         expr: "max(hansa_move_stage) > 0 and sum(changes(hansa_move_shards_left[10m]) + changes(hansa_move_stage[10m])) == 0"

@@ -67,6 +67,7 @@
 //!
 //! # Disk failures
 //!
+//! - While free space is below the reserve, the node rejects the writes that add data (`driver/shortage.rs`).
 //! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*. The replica in memory
 //!   is ahead of the store, so the driver discards it together with all pending writes. Waiting writes fail with
 //!   `applied NO` if no part of them can have reached the store or a peer, and with `applied MAYBE` otherwise. The node
@@ -94,6 +95,7 @@
 //! 10. `driver/wanted.rs`: cancellation of long scans.
 //! 11. `driver/clock.rs`: the time that the core sees.
 //! 12. `driver/prefetch.rs`: events that wait for their records.
+//! 13. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
 
 mod caller;
 mod claim;
@@ -103,6 +105,7 @@ mod group;
 mod mailbox;
 mod pipeline;
 mod prefetch;
+mod shortage;
 mod tips;
 mod turns;
 mod wanted;
@@ -196,7 +199,7 @@ pub struct GroupStats {
 pub enum Condition {
     /// The disk works and accepts writes.
     Serving,
-    /// The disk is full. The node serves only eventual reads until there is space.
+    /// The disk is full. The node rejects writes that add data. If even its reserve runs out, it serves only eventual reads.
     DiskFull,
     /// The disk failed. The node serves only eventual reads until it is restarted. If the cause is a shortage of file descriptors or
     /// memory, the node recovers when the shortage ends.
@@ -540,6 +543,12 @@ impl DriverHandle {
     /// Whether the state of the disk allows the node to accept writes.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
+    }
+
+    /// States how much space a full disk has and needs, as a continuation of "the disk is full".
+    pub(crate) fn shortage_figures(&self) -> String {
+        let shortage = self.store.upgrade().and_then(|it| it.shortage());
+        shortage.map(shortage::figures).unwrap_or_default()
     }
 
     /// Waits until the driver has ended, for any reason.

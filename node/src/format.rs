@@ -8,12 +8,13 @@
 //! | 1 | The first release |
 //! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
 //! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
+//! | 4 | Loss marks in session tokens; batch markers in the store; recovery of single shards |
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;
 
 /// The format of this version.
-pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_3;
+pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_4;
 
 /// The environment variable that makes a development build act as the next version, for upgrade tests. The build then also reads and writes
 /// format `CURRENT + 1`. A release build rejects the variable.

@@ -213,7 +213,10 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     if !reply.strong_available {
         wrong.push(format!("{node} cannot reach a majority of regions"));
     }
-    if reply.standing() != Standing::Voting {
+    // A node restarts its replica after a disk failure, and that replica stays in its initial state.
+    if reply.standing() != Standing::Voting
+        && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
+    {
         let why = match reply.awaiting.as_str() {
             "" => "it has just started",
             why => why,
@@ -237,6 +240,9 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     }
     if !reply.damage.is_empty() {
         wrong.push(format!("{node} found damaged data: {}", reply.damage));
+    }
+    if !reply.healed.is_empty() {
+        wrong.push(format!("{node} replaced damaged files: {}", reply.healed));
     }
     for peer in &reply.peers {
         let other = &peer.node;

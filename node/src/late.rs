@@ -1,10 +1,10 @@
-//! Merges *late writes* back into the cluster: writes that an evicted region acknowledged and that other regions may
-//! lack.
+//! Merges *late writes* back into the cluster: writes that this node's region acknowledged, and that only an old store may have.
 //!
-//! A node of an evicted region restarts with an empty store and sets its old store aside (`open/renewal.rs`). Once the
-//! node votes again, this module merges the old store's rows that may contain late writes, in the same way as a backup
-//! is restored. Merging a row that the cluster already has changes nothing. The old store stays on disk until an
-//! operator deletes it.
+//! A node of an evicted region restarts with an empty store and sets its old store aside (`open/renewal.rs`). A node that heals itself
+//! keeps the rows of its damaged shards in the same way (`open/heal.rs`). Once the node votes again, this module merges the old
+//! store's rows that may contain late writes, as if it restored a backup. Merging a row that the cluster already has changes nothing.
+//!
+//! The old store of an evicted node stays on disk until an operator deletes it. The other kind is deleted after the merge.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{ClusterId, RegionId, Row};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::Family;
@@ -30,6 +31,7 @@ use crate::limits::{
     LATE_ROWS_AT_ONCE, LATE_ROWS_LOOKED, LATE_ROWS_RETRY, LATE_STORE_RETRY, PAGE_BYTES_MAX,
     STATUS_INTERVAL,
 };
+use crate::open::heal::report::DAMAGED;
 use crate::open::renewal::{LATE, MERGED, Renewal, old_stores};
 use crate::store::directory::{replace_file, sync_names};
 use crate::store::keyring::Keyring;
@@ -72,8 +74,7 @@ impl LateRowMerger {
     /// not accept writes. If the node stops first, the merge resumes after the restart.
     pub(crate) async fn merge_all(self) {
         while let Err(error) = self.try_to_merge_all().await {
-            tracing::error!(%error, "cannot merge the late writes (writes that this region accepted while it was \
-                evicted); retrying");
+            tracing::error!(%error, "cannot merge the writes that only an old store of this node has; retrying");
             tokio::time::sleep(LATE_STORE_RETRY).await;
         }
         self.driver.late_merged();
@@ -82,7 +83,28 @@ impl LateRowMerger {
     async fn try_to_merge_all(&self) -> Result<(), StoreError> {
         let stores = old_stores(&self.dir).map_err(StoreError::io("looking for old stores"))?;
         for aside in stores {
-            let MergeOutcome { merged, refused } = self.merge(&aside).await?;
+            if aside
+                .file_name()
+                .is_some_and(|it| it.to_string_lossy().starts_with(DAMAGED))
+            {
+                self.merge_after_healing(&aside).await?;
+                continue;
+            }
+            let from = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
+                Some(Ok(renewal)) => renewal.eviction.known,
+                // Without that record, merge everything that the region ever wrote.
+                Some(Err(_)) | None => Hlc::ZERO,
+            };
+            let MergeOutcome { merged, refused } = self
+                .merge(
+                    &aside,
+                    &[Gap {
+                        from,
+                        to: Hlc(u64::MAX),
+                    }],
+                )
+                .await?;
+            mark_merged(&aside)?;
             let store = aside.display();
             match refused {
                 0 => tracing::info!(
@@ -103,14 +125,45 @@ impl LateRowMerger {
         Ok(())
     }
 
-    /// Merges the late rows of one store. The progress is saved next to the store, so that few rows are merged twice. A second
-    /// merge could bring back a row that was deleted, and whose tombstone was collected, in between.
-    async fn merge(&self, aside: &Path) -> Result<MergeOutcome, StoreError> {
-        let known = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
-            Some(Ok(renewal)) => renewal.eviction.known,
-            // Without that record, merge everything that the region ever wrote.
-            Some(Err(_)) | None => Hlc::ZERO,
+    /// Merges the writes that were lost with damaged shards. Their time range is known once the node is readmitted.
+    async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
+        self.until_writable().await;
+        let status = self.driver.status();
+        let gaps = status
+            .configuration
+            .as_ref()
+            .and_then(|it| it.gaps.get(&status.node));
+        // The operator may have deleted the directory.
+        if !aside.join(LATE).exists() {
+            return Ok(());
+        }
+        let outcome = match gaps {
+            Some(gaps) => self.merge(aside, gaps).await,
+            None => Ok(MergeOutcome::default()),
         };
+        let store = aside.join("store");
+        match outcome {
+            Ok(MergeOutcome { merged, refused: 0 }) => {
+                tracing::info!(merged, "the node has recovered from damaged files");
+                mark_merged(aside)?;
+                let _ = spawn_blocking(move || std::fs::remove_dir_all(store)).await;
+                return Ok(());
+            }
+            Ok(MergeOutcome { refused, .. }) => {
+                tracing::error!(store = %store.display(), refused, "some rows of the damaged store cannot be merged; they exist only there");
+            }
+            Err(error) if error.condemns() => {
+                tracing::error!(%error, "cannot read the damaged store; writes that no peer had received are lost");
+            }
+            Err(error) => return Err(error),
+        }
+        mark_merged(aside)
+    }
+
+    /// Merges the rows of one store that this region last changed in one of the `gaps`. The progress is saved next to the store, so
+    /// that few rows are merged twice. A second merge could bring back a row that was deleted, and whose tombstone was collected, in
+    /// between.
+    async fn merge(&self, aside: &Path, gaps: &[Gap]) -> Result<MergeOutcome, StoreError> {
         let (engine, path) = (self.engine, aside.join("store"));
         let keys = self.keys.clone();
         let opened = move || store::open_with(engine, &path, Options::default(), keys.as_ref());
@@ -122,8 +175,9 @@ impl LateRowMerger {
             read => Some(read.map_err(StoreError::io("reading"))?.into()),
         };
         while let Some(from) = after.take() {
-            let (store, region) = (Arc::clone(&store), self.region);
-            let late = move |record: &Record| record.touched.get(region) > known;
+            let (store, region, gaps) = (Arc::clone(&store), self.region, gaps.to_vec());
+            let late =
+                move |record: &Record| gaps.iter().any(|it| it.holds(record.touched.get(region)));
             let page = move || late_rows(&*store, &from, late);
             let page = spawn_blocking(page).await.map_err(ended)??;
             outcome.refused += page.damaged;
@@ -133,9 +187,6 @@ impl LateRowMerger {
             }
             after = page.next;
         }
-        let done = std::fs::rename(aside.join(LATE), aside.join(MERGED));
-        done.and_then(|()| sync_names(aside))
-            .map_err(StoreError::io("finishing"))?;
         Ok(outcome)
     }
 
@@ -179,6 +230,12 @@ impl LateRowMerger {
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     }
+}
+
+fn mark_merged(aside: &Path) -> Result<(), StoreError> {
+    let done = std::fs::rename(aside.join(LATE), aside.join(MERGED));
+    done.and_then(|()| sync_names(aside))
+        .map_err(StoreError::io("finishing"))
 }
 
 fn ended(error: tokio::task::JoinError) -> StoreError {

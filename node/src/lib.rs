@@ -60,8 +60,9 @@
 //! - `identity.rs`: the file that ties the directory to one node.
 //! - `disk.rs`: the size and free space of the disk.
 //! - `maintenance.rs`: background compaction.
-//! - `scrub.rs`: background verification of all records.
-//! - `late.rs`: merging the writes of an evicted region back into the cluster.
+//! - `scrub.rs`: background verification of all files and records.
+//! - `salvage.rs`: reading the intact rows of a damaged store.
+//! - `late.rs`: merging the writes of an old store back into the cluster.
 //!
 //! Settings and cluster metadata:
 //!
@@ -116,6 +117,8 @@ pub mod open;
 pub mod peers;
 pub mod provider;
 pub mod residency;
+#[doc(hidden)]
+pub mod salvage;
 mod scrub;
 pub mod server;
 mod service;

@@ -3,22 +3,69 @@
 //! Overwritten, deleted and forgotten records stay in the engine's files until those files are compacted (*merged*).
 //! Replaced files stay until the engine next checks them.
 //!
-//! Compaction runs while the node is nearly idle, and only if enough data was written since the last run. Its total
+//! Compaction runs while the node is nearly idle, and only if enough data was written or freed since the last run. Its total
 //! cost is therefore a small multiple of the data written. The file `DATA/unmerged` keeps the byte count across
-//! restarts. After a rotation of data keys, compaction runs immediately, regardless of load.
+//! restarts. Compaction runs immediately, regardless of load, after a rotation of data keys, on an operator's request, and when data
+//! is freed on a full disk.
 //!
 //! A large store is compacted in steps. The work pauses when load returns, and continues when the node is idle again.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use crate::background::BackgroundThread;
 use crate::limits::{MAINTAIN_FROM_BYTES, MAINTENANCE_INTERVAL, QUIET_BYTES, ROTATION_LOOKED_AT};
+use crate::lock::lock;
 use crate::store::keyring::Keyring;
 use crate::store::{Stats, Store, StoreError};
+
+/// The shortest time between the starts of two compactions on a full disk.
+const RELIEF_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The compactions that an operator requests.
+#[derive(Default)]
+pub(crate) struct Compactions(Mutex<Requests>);
+
+#[derive(Default)]
+struct Requests {
+    made: u64,
+    served: u64,
+    last: Option<Compacted>,
+}
+
+/// The result of a compaction. The sizes are bytes on disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Compacted {
+    pub(crate) before: u64,
+    pub(crate) after: u64,
+    pub(crate) error: Option<String>,
+}
+
+impl Compactions {
+    pub(crate) fn request(&self) {
+        lock(&self.0).made += 1;
+    }
+
+    /// Whether a request has not been served yet, and the result of the last request that was.
+    pub(crate) fn progress(&self) -> (bool, Option<Compacted>) {
+        let requests = lock(&self.0);
+        (requests.served < requests.made, requests.last.clone())
+    }
+
+    /// The number of the newest request, unless it has been served.
+    fn open(&self) -> Option<u64> {
+        let requests = lock(&self.0);
+        (requests.served < requests.made).then_some(requests.made)
+    }
+
+    fn finish(&self, number: u64, result: Compacted) {
+        let mut requests = lock(&self.0);
+        (requests.served, requests.last) = (number, Some(result));
+    }
+}
 
 /// Starts the thread that compacts the store in the data directory `dir`. The thread reports the store's size on disk to
 /// `tell_size`, and runs `chore` about once a second. Stopping it waits for a running compaction, which can take minutes.
@@ -29,6 +76,7 @@ pub(crate) fn start(
     store: Arc<dyn Store>,
     keys: Option<Arc<Keyring>>,
     dir: &Path,
+    requests: Arc<Compactions>,
     tell_size: impl Fn(u64) + Send + 'static,
     mut chore: impl FnMut(&dyn Store) + Send + 'static,
 ) -> io::Result<BackgroundThread> {
@@ -38,10 +86,18 @@ pub(crate) fn start(
         tell_size(at_first);
         let mut due = MergeSchedule::new(note.read().unwrap_or(at_first));
         let keys = keys.filter(|_| store.engine().rewrites());
-        while pause(&stopped, &*store, keys.as_deref(), &mut chore) {
-            let stats = store.stats();
+        let mut relief = Relief::default();
+        let mut is_urgent = || requests.open().is_some() || relief.is_due(&*store);
+        while let Some(is_urgent) = pause(
+            &stopped,
+            &*store,
+            keys.as_deref(),
+            &mut chore,
+            &mut is_urgent,
+        ) {
+            let (stats, request) = (store.stats(), requests.open());
             tell_size(stats.disk_bytes);
-            if due.look(stats, store.table_bytes()) {
+            if due.look(stats, store.garbage_bytes(), store.table_bytes()) || is_urgent {
                 let mut load = Load::new(stats.written_bytes, Instant::now());
                 let mut proceed = || {
                     housekeep(&*store);
@@ -50,49 +106,79 @@ pub(crate) fn start(
                         && !keys.as_ref().is_some_and(|it| {
                             it.is_rewrite_due() && has_room_for_copy(&*store).is_ok()
                         })
-                        && load.is_quiet(store.stats().written_bytes, Instant::now())
+                        && (is_urgent || load.is_quiet(store.stats().written_bytes, Instant::now()))
                 };
-                if reclaim(&*store, &mut proceed) {
+                let (is_done, result) = reclaim(&*store, &mut proceed);
+                if is_done {
                     due.unmerged = 0;
+                }
+                tell_size(result.after);
+                if let Some(number) = request.filter(|_| is_done || result.error.is_some()) {
+                    requests.finish(number, result);
                 }
             }
             note.write(due.unmerged);
         }
-        due.look(store.stats(), store.table_bytes());
+        due.look(store.stats(), store.garbage_bytes(), store.table_bytes());
         note.write(due.unmerged);
     })
 }
 
-/// Waits for the next look at the store, and meanwhile runs `chore` and follows rotations of its keys. `false` when it is stopped.
+/// Decides when a store whose disk is full is compacted.
+#[derive(Default)]
+struct Relief {
+    /// The store's garbage at the last such compaction, and the time of that compaction.
+    last: Option<(u64, Instant)>,
+}
+
+impl Relief {
+    fn is_due(&mut self, store: &dyn Store) -> bool {
+        let garbage = store.garbage_bytes();
+        let has_changed = |(before, at): (u64, Instant)| {
+            garbage - before >= MAINTAIN_FROM_BYTES && at.elapsed() >= RELIEF_INTERVAL
+        };
+        let is_due = store.shortage().is_some() && self.last.is_none_or(has_changed);
+        if is_due {
+            self.last = Some((garbage, Instant::now()));
+        }
+        is_due
+    }
+}
+
+/// Waits for the next check of the store, and meanwhile runs `chore` and follows rotations of its keys. Returns whether the wait ended
+/// early because `is_urgent`, or `None` when the thread is stopped.
 fn pause(
     stopped: &mpsc::Receiver<()>,
     store: &dyn Store,
     mut keys: Option<&Keyring>,
     chore: &mut dyn FnMut(&dyn Store),
-) -> bool {
+    is_urgent: &mut dyn FnMut() -> bool,
+) -> Option<bool> {
     let began = Instant::now();
     while let Some(left) = MAINTENANCE_INTERVAL.checked_sub(began.elapsed()) {
         let time = left.min(ROTATION_LOOKED_AT);
         if stopped.recv_timeout(time) != Err(RecvTimeoutError::Timeout) {
-            return false;
+            return None;
         }
         housekeep(store);
         chore(store);
-        let Some(due) = keys.filter(|it| it.is_rewrite_due()) else {
-            continue;
-        };
-        match has_room_for_copy(store).and_then(|()| due.rewrite(store)) {
-            Ok(()) => {
-                tracing::info!("rewrote the store's files with the current encryption settings")
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot re-encrypt the store; records keep their old data keys until a later \
-                    attempt succeeds");
-                keys = None;
+        if let Some(due) = keys.filter(|it| it.is_rewrite_due()) {
+            match has_room_for_copy(store).and_then(|()| due.rewrite(store)) {
+                Ok(()) => {
+                    tracing::info!("rewrote the store's files with the current encryption settings")
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot re-encrypt the store; records keep their old data keys until a later \
+                        attempt succeeds");
+                    keys = None;
+                }
             }
         }
+        if is_urgent() {
+            return Some(true);
+        }
     }
-    true
+    Some(false)
 }
 
 /// Re-encryption writes every table again before it frees any space.
@@ -107,18 +193,27 @@ fn housekeep(store: &dyn Store) {
     }
 }
 
-/// Compacts the store while `proceed` allows it. Returns whether the compaction is no longer due.
-fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> bool {
+/// Compacts the store while `proceed` allows it. Returns whether the compaction is no longer due, and its result.
+fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> (bool, Compacted) {
     let (before, began) = (store.stats().disk_bytes, Instant::now());
     let outcome = store.reclaim(proceed);
     let (seconds, after) = (began.elapsed().as_secs_f64(), store.stats().disk_bytes);
-    match outcome {
+    match &outcome {
         Ok(true) => tracing::info!(before, after, seconds, "compacted the store"),
-        Ok(false) | Err(StoreError::Full { .. }) => return false,
-        // Nothing is lost by it, and a disk that fails is noticed by the next write.
+        Ok(false) | Err(StoreError::Full { .. }) => {}
+        // No data is lost, and the next write reports a failed disk.
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
     }
-    true
+    let is_done = !matches!(outcome, Ok(false) | Err(StoreError::Full { .. }));
+    let error = outcome.err().map(|it| it.to_string());
+    (
+        is_done,
+        Compacted {
+            before,
+            after,
+            error,
+        },
+    )
 }
 
 /// The writes of the current interval, which decide whether a compaction continues.
@@ -144,8 +239,8 @@ impl Load {
     }
 }
 
-/// The file that says how much was written since the last merge. Not synced, and not missed: without it everything on the disk
-/// counts, which costs one merge.
+/// The file that holds the bytes written or freed since the last compaction. It is not synced. Without it, the whole store counts, which
+/// costs one compaction.
 struct UnmergedBytesFile(PathBuf);
 
 impl UnmergedBytesFile {
@@ -160,12 +255,14 @@ impl UnmergedBytesFile {
     }
 }
 
-/// When it is time.
+/// Decides when an idle store is compacted.
 #[derive(Debug)]
 struct MergeSchedule {
-    /// What this process had written at the last look.
+    /// The bytes that this process had written at the last check.
     looked: u64,
-    /// What was written since files were merged last, by earlier processes too.
+    /// The store's estimate of its garbage at the last check.
+    garbage: u64,
+    /// The bytes written or freed since the last compaction, including those of earlier processes.
     unmerged: u64,
 }
 
@@ -173,16 +270,18 @@ impl MergeSchedule {
     fn new(unmerged: u64) -> MergeSchedule {
         MergeSchedule {
             looked: 0,
+            garbage: 0,
             unmerged,
         }
     }
 
-    /// Whether little is written now, and since the last time more than [`MAINTAIN_FROM_BYTES`] and a quarter of what a
-    /// merge goes through. The journal does not count: beside a long one half a million deletions would never be due.
-    fn look(&mut self, stats: Stats, table_bytes: u64) -> bool {
+    /// Whether the store is nearly idle, and the bytes written or freed exceed both [`MAINTAIN_FROM_BYTES`] and a quarter of the tables.
+    /// The journal does not count, because deletions would never be due next to a long journal.
+    fn look(&mut self, stats: Stats, garbage: u64, table_bytes: u64) -> bool {
         let lately = stats.written_bytes - self.looked;
-        self.looked = stats.written_bytes;
-        self.unmerged = self.unmerged.saturating_add(lately);
+        let freed = garbage - self.garbage;
+        (self.looked, self.garbage) = (stats.written_bytes, garbage);
+        self.unmerged = self.unmerged.saturating_add(lately.max(freed));
         let due = self.unmerged >= MAINTAIN_FROM_BYTES.max(table_bytes / 4);
         due && lately < QUIET_BYTES && !stats.poisoned
     }
@@ -205,7 +304,7 @@ mod tests {
                 written_bytes,
                 ..Stats::default()
             };
-            let now = due.look(stats, disk * MB);
+            let now = due.look(stats, 0, disk * MB);
             if now {
                 due.unmerged = 0;
             }
@@ -244,13 +343,38 @@ mod tests {
         store.maintain().unwrap();
         let mut due = MergeSchedule {
             looked: store.stats().written_bytes,
-            unmerged: 0,
+            ..MergeSchedule::new(0)
         };
         for (deletions, is_due) in [(1000, false), (10_000, true)] {
             write(deletions, None);
-            assert_eq!(due.look(store.stats(), store.table_bytes()), is_due);
+            assert_eq!(due.look(store.stats(), 0, store.table_bytes()), is_due);
         }
         assert!(due.unmerged < store.stats().disk_bytes / 4);
+    }
+
+    #[test]
+    fn deleting_large_values_makes_compaction_due() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = crate::store::open(Engine::Fjall, dir.path(), Options::default()).unwrap();
+        let write = |row: u8, value| {
+            let (family, key) = (Family::Data, vec![row].into());
+            store.apply(&[Write { family, key, value }]).unwrap();
+        };
+        (0..40).for_each(|row| write(row, Some(rand::random_iter().take(50_000).collect())));
+        store.maintain().unwrap();
+        store.housekeep().unwrap();
+        let mut due = MergeSchedule {
+            looked: store.stats().written_bytes,
+            ..MergeSchedule::new(0)
+        };
+        for (rows, is_due) in [(0..2, false), (2..40, true)] {
+            rows.for_each(|row| write(row, None));
+            store.housekeep().unwrap();
+            assert_eq!(
+                due.look(store.stats(), store.garbage_bytes(), store.table_bytes()),
+                is_due
+            );
+        }
     }
 
     #[test]
@@ -288,7 +412,8 @@ mod tests {
                 value: Some("value".into()),
             };
             store.apply(&[write]).unwrap();
-            let mut maintenance = start(store, None, dir.path(), drop, |_| ()).unwrap();
+            let mut maintenance =
+                start(store, None, dir.path(), Arc::default(), drop, |_| ()).unwrap();
             maintenance.stop().await;
             let note = fs::read_to_string(dir.path().join("unmerged")).unwrap();
             assert_eq!(note, noted, "start {number}");
@@ -302,7 +427,8 @@ mod tests {
     #[tokio::test]
     async fn it_ends_when_it_is_told() {
         let dir = tempfile::tempdir().unwrap();
-        let mut maintenance = start(memory(), None, dir.path(), drop, |_| ()).unwrap();
+        let mut maintenance =
+            start(memory(), None, dir.path(), Arc::default(), drop, |_| ()).unwrap();
         let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.stop());
         assert!(ended.await.is_ok());
         maintenance.stop().await;

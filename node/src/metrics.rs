@@ -150,9 +150,10 @@ pub const METRICS: &[Described] = &[
     row("hansa_scrub_bytes_total", "counter", "bytes", "", "Bytes of keys and values that the background scrub has verified"),
     row("hansa_scrub_progress", "gauge", "0 to 1", "", "Estimated part of the current scrub pass that is done. 1 between passes"),
     row("hansa_scrub_completed_seconds", "gauge", "unix time", "", "End of the last complete verification of the store, as a Unix timestamp, or 0 if none is known"),
-    row("hansa_store_damaged", "gauge", "0 or 1", "", "1 if the scrub has found damage that repair cannot fix, so that the store needs a rebuild, otherwise 0"),
+    row("hansa_store_damaged", "gauge", "0 or 1", "", "1 if the store has damage that repair cannot fix, and the node has not healed itself yet, otherwise 0"),
     row("hansa_repair_progress", "gauge", "0 to 1", "", "Part of the shards that the current repair has compared with peers. 1 between repairs"),
     row("hansa_repair_age_seconds", "gauge", "seconds", "", "Time since the last repair of all rows ended, or -1 if none has ended since startup"),
+    row("hansa_store_healed", "gauge", "directories", "", "Times that the node has replaced damaged files, counted by the damaged-* directories that it still has"),
 ];
 
 /// The metrics of version 0.1.0. The length is part of this constant's type, so new metrics are appended to [`METRICS`] only.

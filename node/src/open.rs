@@ -13,6 +13,8 @@
 //! DATA/sequence               a copy of the store sequence, which reveals a truncated store (store/sequence.rs)
 //! DATA/store/                 the store (store.rs)
 //! DATA/quarantine-START/      a damaged or truncated store, set aside by the startup with number START
+//! DATA/damaged-START/         damaged files that the startup with number START replaced (open/heal.rs)
+//! DATA/healing                exists while those files are being replaced
 //! DATA/unmerged               the bytes written since the last full compaction (maintenance.rs)
 //! DATA/scrub                  the progress of the background verification (scrub.rs)
 //! DATA/suspect                makes the next startup verify every record (open/check.rs)
@@ -34,6 +36,7 @@
 //! | Empty | A first startup. The peers report whether the node has run before. |
 //! | A `renewal` file | The region was evicted. The node starts as after a loss, but keeps the state in that file. No data was lost. |
 //! | An identity without a store | Data was lost. The node takes a new incarnation and refills an empty store from its peers. It does not vote meanwhile. |
+//! | Damaged tables | The node heals itself if its peers have the data, or with `rebuild`. Only a server does this, not [`open`]. |
 //! | A damaged record among those that startup verifies, a store that does not open, or a store behind its sequence file | An error that names the fix. With `rebuild`, the store is quarantined and the node starts as after a loss. |
 //! | A store without an identity | An error. With `rebuild`, the node starts as after a loss. |
 //! | Another node's directory, another engine or a newer format | Always an error |
@@ -44,11 +47,12 @@
 //! `new_store` creates every new store, and a store that replaces another always has a new incarnation. The identity
 //! file records a data loss until the node is readmitted, so a restart does not hide the loss.
 //!
-//! Read this file first, then `open/check.rs` for the records that startup verifies, `open/renewal.rs` for the restart
-//! after an eviction, and `open/key_provider.rs` for the wait for the key provider.
+//! Read this file first, then `open/check.rs` for the records that startup verifies, `open/heal.rs` for damaged tables,
+//! `open/renewal.rs` for the restart after an eviction, and `open/key_provider.rs` for the wait for the key provider.
 
 pub(crate) mod check;
 mod expiring;
+pub(crate) mod heal;
 mod key_provider;
 pub(crate) mod renewal;
 
@@ -61,7 +65,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, Config, Opened, Replica, Retention};
 
-use self::check::{Check, clear_suspect, try_mark_suspect};
+use self::check::{Check, clear_suspect, is_suspect, try_mark_suspect};
+use self::heal::{Healing, Intent, Prepared};
 use self::key_provider::retry_during_outage;
 use self::renewal::{Renewal, old_stores};
 use crate::identity::{Identity, IdentityError};
@@ -130,11 +135,11 @@ pub enum OpenError {
         /// Which directory.
         dir: PathBuf,
     },
-    /// The data is not what was left here.
+    /// The data is damaged or incomplete.
     #[error("the data in {} is damaged or incomplete: {what}. The node did not start because it may have lost \
-             acknowledged writes or votes. To fix this, run `hansa serve --rebuild` once: it moves the old store to \
-             {}/quarantine-* and copies the data from the node's peers. Until the node is readmitted, it serves \
-             eventual reads and does not vote", dir.display(), dir.display())]
+             acknowledged writes or votes. If it has the only replica of a keyspace, first save its readable rows with \
+             `hansa salvage`. Then run `hansa serve --rebuild` once: it moves what is damaged to {}/damaged-* or \
+             quarantine-*, and copies the data from the node's peers", dir.display(), dir.display())]
     Damaged {
         /// The data directory.
         dir: PathBuf,
@@ -208,15 +213,16 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 /// # Errors
 /// See [`OpenError`]. But for the start number and what the engine's own recovery does, nothing was changed.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
-    open_with(plan, None, Verification::Full, stop)
+    open_with(plan, None, Verification::Full, &Healing::Never, stop)
 }
 
-/// Like [`open`], but verifies only as much as `verification` requires, and encrypts the store if there is a provider. Waits while
-/// the provider is unavailable.
+/// Like [`open`], but verifies only as much as `verification` requires, heals damaged tables, and encrypts the store if there is a
+/// provider. Waits while the provider is unavailable.
 pub(crate) fn open_with(
     plan: Plan<'_>,
     provider: Option<&Provider>,
     verification: Verification,
+    healing: &Healing,
     stop: &AtomicBool,
 ) -> Result<Node, OpenError> {
     make_durable(plan.dir).map_err(io_error("creating the data directory", plan.dir))?;
@@ -240,7 +246,14 @@ pub(crate) fn open_with(
         sequence,
         replica,
         is_verified,
-    } = as_found(plan, keys.as_ref(), verification, &mut identity, stop)?;
+    } = as_found(
+        plan,
+        keys.as_ref(),
+        verification,
+        healing,
+        &mut identity,
+        stop,
+    )?;
     take_keyspaces(plan, &replica, &mut identity)?;
     expiring::check_and_record(plan)?;
     Ok(Node {
@@ -288,14 +301,33 @@ fn as_found(
     plan: Plan<'_>,
     keys: Keys<'_>,
     verification: Verification,
+    healing: &Healing,
     identity: &mut Identity,
     stop: &AtomicBool,
 ) -> Result<OpenedStore, OpenError> {
-    let found = look(plan, keys, verification, identity, stop);
+    let mut found = look(plan, keys, verification, healing, identity, stop);
+    if matches!(
+        (&found, healing),
+        (
+            Err(StoreProblem::Damaged(_)),
+            Healing::IfHarmless | Healing::Approved(_)
+        )
+    ) && !plan.rebuild
+    {
+        found = look(
+            plan,
+            keys,
+            Verification::Full,
+            &Healing::Necessary,
+            identity,
+            stop,
+        );
+    }
     // Also when there is nothing to look at: what would follow changes things.
     if stop.load(Ordering::Relaxed) {
         return Err(OpenError::Stopped);
     }
+    let mut aside = None;
     let renewal = match found {
         Ok(found) => return tend_keys(plan, keys, found.is_verified).map(|()| found),
         Err(StoreProblem::Refused(error)) => return Err(error),
@@ -305,7 +337,7 @@ fn as_found(
         }
         // Nothing was acknowledged under this incarnation, so nothing of it is lost.
         Err(StoreProblem::Missing) if !identity.prepared => {
-            return new_store(plan, keys, identity, None);
+            return new_store(plan, keys, identity, None, None);
         }
         Err(StoreProblem::Missing) => {
             tracing::warn!(
@@ -320,6 +352,13 @@ fn as_found(
             );
             None
         }
+        Err(StoreProblem::Condemned(place)) => {
+            tracing::warn!(
+                "the store's metadata is damaged; moving the store aside and copying the data from this node's peers"
+            );
+            aside = Some(place);
+            None
+        }
         Err(StoreProblem::Outdated(renewal)) => {
             tracing::warn!(
                 "this region was evicted while it was unreachable; moving the old store aside and copying the data from \
@@ -329,7 +368,7 @@ fn as_found(
         }
     };
     *identity = after_loss(identity.clone());
-    new_store(plan, keys, identity, renewal.as_ref())
+    new_store(plan, keys, identity, renewal.as_ref(), aside)
 }
 
 /// Creates the missing data keys. If every record was read, also discards the keys that no record uses.
@@ -388,7 +427,7 @@ fn opened(identity: &Identity) -> Opened {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, OpenError> {
+pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     let path = dir.join("LOCK");
     let file = File::options()
         .write(true)
@@ -446,6 +485,8 @@ enum StoreProblem {
     Missing,
     Outdated(Renewal),
     Damaged(String),
+    /// The node's peers replace the store, which moves to this directory.
+    Condemned(PathBuf),
     Refused(OpenError),
 }
 
@@ -470,6 +511,7 @@ fn look(
     plan: Plan<'_>,
     keys: Keys<'_>,
     verification: Verification,
+    healing: &Healing,
     identity: &Identity,
     stop: &AtomicBool,
 ) -> Result<OpenedStore, StoreProblem> {
@@ -495,26 +537,40 @@ fn look(
     if has_failed(&plan.store_path()) {
         try_mark_suspect(plan.dir);
     }
-    let store = open_store(plan, keys).map_err(|error| match error.condemns() {
-        true => StoreProblem::Damaged(error.to_string()),
-        false => refused(plan, error).into(),
-    })?;
+    let rules = DiskRules::of_process();
+    let verification = if plan.rebuild {
+        Verification::Full
+    } else {
+        verification
+    };
+    let is_thorough = verification == Verification::Full || is_suspect(plan.dir);
+    let prepared = match rules.broken(DiskMutant::VerifySkipped) {
+        true => Prepared::Intact,
+        false => heal::prepare(plan, healing, identity.start, is_thorough, stop)?,
+    };
+    let store = open_store(plan, keys).map_err(|error| unusable(plan, error))?;
     // What an engine recovered after a kill may be in the page cache only.
     store.sync()?;
+    if let Prepared::Replaced(intent) = &prepared {
+        heal::finish(
+            plan,
+            keys,
+            &*store,
+            intent,
+            matches!(healing, Healing::Approved(_)),
+        )?;
+    }
     let sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
         SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
         error => error.into(),
     })?;
-    let rules = DiskRules::of_process();
     let check = Check {
         dir: plan.dir,
         store: &*store,
         keys: keys.map(|it| &**it),
         keyspaces: plan.names.keyspaces().len(),
-        verification: match plan.rebuild {
-            true => Verification::Full,
-            false => verification,
-        },
+        verification,
+        has_damaged_tables: matches!(prepared, Prepared::Deferred),
     };
     let is_verified = !rules.broken(DiskMutant::VerifySkipped)
         && check.run(stop).map_err(|unverified| match unverified {
@@ -537,6 +593,14 @@ fn look(
         replica,
         is_verified,
     })
+}
+
+/// Classifies an error that keeps the store from being used.
+fn unusable(plan: Plan<'_>, error: StoreError) -> StoreProblem {
+    match error.condemns() {
+        true => StoreProblem::Damaged(error.to_string()),
+        false => refused(plan, error).into(),
+    }
 }
 
 /// Why a store that is not damaged is not served.
@@ -586,10 +650,13 @@ fn new_store(
     keys: Keys<'_>,
     identity: &mut Identity,
     renewal: Option<&Renewal>,
+    aside: Option<PathBuf>,
 ) -> Result<OpenedStore, OpenError> {
     let path = plan.identity_path();
     identity.write(&path)?;
-    put_aside(plan, &place_aside(plan, identity, renewal)?)?;
+    Intent::remove(plan.dir)?;
+    let aside = aside.or_else(|| renewal.map(|it| it.aside(plan)));
+    put_aside(plan, &place_aside(plan, identity, aside)?)?;
     let sequence = SequenceFile::create(&plan.sequence_path(), 0)?;
     if let Some(keys) = keys {
         keys.complete(false)?;
@@ -603,10 +670,12 @@ fn new_store(
             dir: plan.dir.to_owned(),
             what,
         },
-        StoreProblem::Missing | StoreProblem::Outdated(_) => OpenError::Damaged {
-            dir: plan.dir.to_owned(),
-            what: "the newly created store is missing".to_owned(),
-        },
+        StoreProblem::Missing | StoreProblem::Outdated(_) | StoreProblem::Condemned(_) => {
+            OpenError::Damaged {
+                dir: plan.dir.to_owned(),
+                what: "the newly created store is missing".to_owned(),
+            }
+        }
     })?;
     identity.prepared = true;
     identity.write(&path)?;
@@ -625,9 +694,9 @@ fn new_store(
 fn place_aside(
     plan: Plan<'_>,
     identity: &Identity,
-    renewal: Option<&Renewal>,
+    wanted: Option<PathBuf>,
 ) -> Result<PathBuf, OpenError> {
-    Ok(match renewal.map(|it| it.aside(plan)) {
+    Ok(match wanted {
         Some(aside) if exists(&plan.store_path())? && !exists(&aside.join("store"))? => aside,
         _ => plan.dir.join(format!("quarantine-{}", identity.start)),
     })

@@ -1,4 +1,4 @@
-//! The scrub: reads every record in the background and verifies its checksum.
+//! The scrub: verifies the checksums of all files and records in the background.
 //!
 //! Startup verifies only the metadata of a large store (`open/check.rs`), and requests verify only the records that they
 //! read. The scrub finds damage in all other records, while the other replicas are still intact. It runs on its own
@@ -6,7 +6,8 @@
 //!
 //! # Pace
 //!
-//! A *pass* reads the whole store in batches. One pass starts per period, and is paced to take that period. A small store
+//! A *pass* first reads every byte of the engine's tables, including their indexes and filters (`scrub/files.rs`). It then reads all
+//! records in batches. One pass starts per period, and is paced to take that period. A small store
 //! finishes early, because a pass reads at least [`BYTES_PER_SECOND_MIN`]. A slow disk finishes late, because a pass
 //! reads for at most a tenth of the time. The file `DATA/scrub` lets a pass resume after a restart.
 //!
@@ -15,10 +16,13 @@
 //! | Finding | Reaction |
 //! | --- | --- |
 //! | A row whose checksum fails | The core fetches the row from a peer. |
-//! | Any other record, or a file of the engine | The node reports the damage in its status and metrics, and needs a rebuild. |
+//! | A damaged table whose data peers have | The node restarts to heal itself (`open/heal.rs`). |
+//! | Any other record or file | The node reports the damage in its status and metrics, and needs its operator. |
 //!
-//! In the second case, the node keeps serving its intact records. It stops voting when the core needs a damaged record.
+//! In the last case, the node keeps serving its intact records. It stops voting when the core needs a damaged record.
 //! After any damage, including damage that the core has found, the next startup verifies every record.
+
+mod files;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -28,14 +32,18 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{fs, io};
 
 use bytes::Bytes;
-use hansa_consistency::key::Row;
+use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::port::Family;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
+use self::files::FileChecks;
+pub(crate) use self::files::Healable;
 use crate::background::BackgroundThread;
 use crate::driver::DriverHandle;
 use crate::metrics::Metrics;
-use crate::open::check::mark_suspect;
+use crate::open::check::{is_suspect, mark_suspect};
+use crate::settings::LiveNames;
 use crate::store::{Store, StoreError, View};
 
 /// The name of the progress file in the data directory.
@@ -72,6 +80,10 @@ pub(crate) struct ScrubParts {
     pub(crate) is_verified: bool,
     pub(crate) driver: DriverHandle,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) names: LiveNames,
+    pub(crate) node: NodeId,
+    /// Receives the damage that the node can heal by restarting.
+    pub(crate) healable: watch::Sender<Option<Healable>>,
 }
 
 /// Starts the scrub thread. When it is stopped, it ends after its current batch.
@@ -81,6 +93,7 @@ pub(crate) struct ScrubParts {
 pub(crate) fn start(parts: ScrubParts) -> io::Result<BackgroundThread> {
     BackgroundThread::spawn("hansa-scrub", move |stopped| {
         let worker = Worker {
+            files: FileChecks::new(is_suspect(&parts.dir)),
             parts,
             stopped,
             has_damage: false,
@@ -220,12 +233,14 @@ struct Worker {
     has_damage: bool,
     /// Whether the data directory is marked for a full verification.
     is_marked: bool,
+    files: FileChecks,
 }
 
 impl Worker {
     fn run(mut self) {
         let mut progress = Progress::load(&self.parts.dir);
         let mut idle = Duration::ZERO;
+        self.report_healed();
         if self.parts.is_verified {
             progress.bytes = progress.previous_bytes;
             progress.complete();
@@ -256,6 +271,9 @@ impl Worker {
     fn pass(&mut self, progress: &mut Progress) -> ControlFlow<()> {
         let metrics = Arc::clone(&self.parts.metrics);
         let metrics = &metrics.verification;
+        if progress.family == 0 && progress.from.is_empty() {
+            self.check_files(true)?;
+        }
         let (mut saved_at, mut needs_rebuild) = (Instant::now(), false);
         while !progress.is_complete() {
             let Some(store) = self.parts.store.upgrade() else {
@@ -275,14 +293,10 @@ impl Worker {
                     Finding::Other(_) if needs_rebuild => {}
                     Finding::Other(what) => {
                         needs_rebuild = true;
-                        let advice =
-                            "check the disk, then start the node once with `hansa serve --rebuild`";
-                        tracing::error!(
-                            what,
-                            advice,
-                            "the scrub found damage that repair cannot fix"
-                        );
-                        metrics.set_damage(Some(format!("{what}; {advice}")));
+                        self.check_files(false)?;
+                        if !self.files.has_damage {
+                            self.report_unhealable(&what);
+                        }
                     }
                 }
             }
@@ -302,7 +316,7 @@ impl Worker {
                 }
             })?;
         }
-        if !needs_rebuild {
+        if !needs_rebuild && !self.files.has_damage {
             metrics.set_damage(None);
         }
         tracing::info!(
@@ -325,6 +339,7 @@ impl Worker {
             if woken != Err(RecvTimeoutError::Timeout) {
                 return ControlFlow::Break(());
             }
+            self.watch_files()?;
             if left <= WATCH_INTERVAL {
                 return ControlFlow::Continue(());
             }

@@ -17,9 +17,12 @@
 //! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
 //! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
-//! A node restarts within its process in two cases: it learns that its region was evicted, or it has no data and its
-//! topology file conflicts with the cluster's configuration. The node shuts down as above but keeps its listening
-//! sockets, and starts again with an empty store. Its supervisor sees no exit.
+//! A node restarts within its process in three cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
+//! no exit.
+//!
+//! - It learns that its region was evicted, and starts again with an empty store.
+//! - It has no data and its topology file conflicts with the cluster's configuration.
+//! - It has found damaged tables, which the next startup replaces.
 //!
 //! The services run on their own async runtime. Ending that runtime closes every connection, so a client that keeps a
 //! stream open cannot prevent the shutdown.
@@ -44,6 +47,7 @@ use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{Opened, Retention};
 use sd_notify::NotifyState;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::rpc::{Health, Rpc};
@@ -55,13 +59,14 @@ use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, P
 use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
-use crate::limits::DRAIN_WITHIN;
-use crate::maintenance;
+use crate::limits::{DRAIN_WITHIN, STATUS_INTERVAL};
+use crate::maintenance::{self, Compactions};
 use crate::metrics::Metrics;
+use crate::open::heal::Healing;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Outboxes, Peers};
-use crate::scrub::{self, ScrubParts};
+use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
 use crate::settings::{
@@ -69,6 +74,7 @@ use crate::settings::{
     TopologySpec,
 };
 use crate::store::Store;
+use crate::store::damage::DamagedTable;
 use crate::store::keyring::Keyring;
 use crate::traces::Traces;
 
@@ -252,9 +258,9 @@ pub async fn serve_with(
             certs` to set up certificates");
     }
     tokio::pin!(shutdown);
-    let mut next = Some(listeners);
+    let mut next = Some((listeners, Healing::IfHarmless));
     let mut certs: Option<Arc<Certs>> = None;
-    while let Some(listeners) = next {
+    while let Some(start) = next {
         let names = configuration::startup_names(&complete)?;
         let me = names
             .node(&settings.node)
@@ -270,7 +276,7 @@ pub async fn serve_with(
             certs.as_ref(),
             &names,
             me,
-            listeners,
+            start,
             shutdown.as_mut(),
         )
         .await?;
@@ -280,42 +286,50 @@ pub async fn serve_with(
 
 /// Why a node stops.
 enum StopReason {
-    /// It was told to.
+    /// The caller requested it.
     Told,
     /// Its store is outdated.
     Outdated(Eviction),
-    /// It has no data, and its file numbers things otherwise than this configuration of its peers.
+    /// It has no data, and its topology file conflicts with this configuration of its peers.
     Offered(Arc<Configuration>),
-    /// This part of it ended by itself.
+    /// It heals these tables.
+    Damaged(Vec<DamagedTable>),
+    /// This part of the node ended unexpectedly.
     Failed(&'static str),
 }
 
 impl StopReason {
-    /// Tells the log and the supervisor, and whether the process goes on.
+    /// Logs the stop and notifies the supervisor. Returns whether the node restarts within its process.
     fn announce(&self, node: &str) -> bool {
-        let goes_on = matches!(self, StopReason::Outdated(_) | StopReason::Offered(_));
-        if goes_on {
-            // A process that says it stops, and does not end soon, is killed.
-            tracing::info!(node, "restarting with an empty store");
-        } else {
-            tracing::info!(node, "stopping");
-            supervisor_hears(NotifyState::Stopping);
+        // A supervisor kills a process that announces its stop and does not exit soon.
+        match self {
+            StopReason::Outdated(_) | StopReason::Offered(_) => {
+                tracing::info!(node, "restarting with an empty store")
+            }
+            StopReason::Damaged(_) => tracing::warn!(node, "restarting to replace damaged files"),
+            StopReason::Told | StopReason::Failed(_) => {
+                tracing::info!(node, "stopping");
+                supervisor_hears(NotifyState::Stopping);
+                return false;
+            }
         }
-        goes_on
+        true
     }
 }
 
-/// Serves from the store in the data directory. When that is outdated, the sockets come back, for the next one.
+/// Serves from the store in the data directory. If the node restarts, returns the inputs of its next startup.
 async fn serve_store(
     complete: &ServerSettings,
     certs: Option<&Arc<Certs>>,
     names: &LiveNames,
     me: NodeId,
-    listeners: Listeners,
+    (listeners, healing): (Listeners, Healing),
     mut shutdown: impl Future<Output = ()> + Unpin,
-) -> Result<Option<Listeners>, ServeError> {
+) -> Result<Option<(Listeners, Healing)>, ServeError> {
     let (settings, storage) = (&complete.node, &complete.storage);
-    let Some(node) = look_at_disk(storage, settings, names.get(), me, &mut shutdown).await? else {
+    let Some(node) =
+        look_at_disk(storage, settings, names.get(), me, healing, &mut shutdown).await?
+    else {
         supervisor_hears(NotifyState::Stopping);
         tracing::info!(
             node = settings.node,
@@ -342,7 +356,15 @@ async fn serve_store(
     let (keys, dir, told) = (node.keys.clone(), &settings.data_dir, Arc::clone(&metrics));
     let tell_size = move |bytes| told.set_store_bytes(bytes);
     let erase = crate::residency::eraser(names, me);
-    let maintenance = maintenance::start(Arc::clone(&store), keys, dir, tell_size, erase);
+    let compactions = Arc::<Compactions>::default();
+    let maintenance = maintenance::start(
+        Arc::clone(&store),
+        keys,
+        dir,
+        Arc::clone(&compactions),
+        tell_size,
+        erase,
+    );
     let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("duplicating the listening sockets"))?;
@@ -350,6 +372,7 @@ async fn serve_store(
     if let Some(kept) = names.get().configuration() {
         handle.configured(Arc::clone(kept));
     }
+    let (healable, found) = watch::channel(None);
     let mut scrub = scrub::start(ScrubParts {
         store: Arc::downgrade(&store),
         dir: settings.data_dir.clone(),
@@ -357,6 +380,9 @@ async fn serve_store(
         is_verified: node.is_verified,
         driver: handle.clone(),
         metrics: Arc::clone(&metrics),
+        names: names.clone(),
+        node: me,
+        healable,
     })
     .map_err(start_error("starting the scrub"))?;
     let served = ServiceParts {
@@ -369,17 +395,23 @@ async fn serve_store(
         names,
         me,
         opened,
+        compactions,
     };
     let mut running = served.start(listeners, &handle, outboxes, metrics).await?;
     let end = running
-        .end(settings, &*store, &mut maintenance, shutdown)
+        .end(settings, &*store, &mut maintenance, found, shutdown)
         .await;
     // Dropped now, so that connections are refused as soon as the listeners close.
     let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
     // Only a disk that does not respond uses up this time.
     let _ = timeout(STOP_WITHIN, scrub.stop()).await;
+    let mut healing = Healing::IfHarmless;
     match end {
+        StopReason::Damaged(tables) => {
+            healing = Healing::Approved(tables);
+            close(store).await;
+        }
         StopReason::Failed(part) => return Err(ServeError::Ended(part)),
         StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
         StopReason::Offered(offered) => take_offered(settings, store, offered).await?,
@@ -390,7 +422,39 @@ async fn serve_store(
             }
         }
     }
-    Ok(sockets)
+    Ok(sockets.map(|it| (it, healing)))
+}
+
+/// Closes the store, after the reads that outlive their requests have ended.
+async fn close(store: Arc<dyn Store>) {
+    let only_holder = async {
+        while Arc::strong_count(&store) > 1 {
+            tokio::time::sleep(STATUS_INTERVAL).await;
+        }
+    };
+    // Otherwise the next startup reports that the store is in use.
+    let _ = timeout(STOP_WITHIN, only_holder).await;
+    let _ = tokio::task::spawn_blocking(move || drop(store)).await;
+}
+
+/// Waits until the scrub has found damaged tables, and the node may replace them.
+async fn tables_to_heal(
+    edge: &Edge,
+    mut found: watch::Receiver<Option<Healable>>,
+) -> Vec<DamagedTable> {
+    loop {
+        let healable = found.wait_for(Option::is_some).await.map(|it| it.clone());
+        let Ok(Some(Healable {
+            tables,
+            needs_peers,
+        })) = healable
+        else {
+            return std::future::pending().await;
+        };
+        if !needs_peers || edge.try_to_take_healing_turn().await {
+            return tables;
+        }
+    }
 }
 
 /// With what a node answers.
@@ -405,6 +469,7 @@ struct ServiceParts<'a> {
     names: &'a LiveNames,
     me: NodeId,
     opened: Opened,
+    compactions: Arc<Compactions>,
 }
 
 /// What talks to the network.
@@ -434,6 +499,7 @@ impl ServiceParts<'_> {
         let greeting = Greeting::live(self.names.clone(), me, opened, formats);
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
         let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
+        edge.set_compactions(Arc::clone(&self.compactions));
         let follower = ConfigurationFollower {
             settings: self.settings.clone(),
             file: self.file.clone(),
@@ -532,6 +598,7 @@ impl NetworkTasks {
         settings: &Settings,
         store: &dyn Store,
         maintenance: &mut BackgroundThread,
+        found: watch::Receiver<Option<Healable>>,
         shutdown: impl Future<Output = ()>,
     ) -> StopReason {
         let anew = async {
@@ -547,6 +614,7 @@ impl NetworkTasks {
             let end = tokio::select! {
                 eviction = self.handle.outdated() => StopReason::Outdated(eviction),
                 Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
+                tables = tables_to_heal(&self.edge, found) => StopReason::Damaged(tables),
             };
             // The store's files are put aside next, so nobody may merge them any more. That may take minutes to end, in
             // which the node answers as before.
@@ -633,6 +701,7 @@ async fn look_at_disk(
     settings: &Settings,
     names: Arc<Names>,
     me: NodeId,
+    healing: Healing,
     shutdown: impl Future<Output = ()>,
 ) -> Result<Option<Node>, ServeError> {
     let (dir, engine, rebuild) = (settings.data_dir.clone(), settings.engine, settings.rebuild);
@@ -658,7 +727,7 @@ async fn look_at_disk(
             rebuild,
             retention,
         };
-        open::open_with(plan, provider.as_ref(), verification, &told)
+        open::open_with(plan, provider.as_ref(), verification, &healing, &told)
     };
     let mut looking = tokio::task::spawn_blocking(look);
     let looked = tokio::select! {

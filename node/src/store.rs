@@ -37,8 +37,10 @@
 //! 10. `store/sequence.rs`: the file that reveals a truncated store.
 //! 11. `store/forgotten.rs`: key ranges that compaction may drop.
 //! 12. `store/keyring.rs`: the keys for encryption at rest.
+//! 13. `store/damage.rs` and `store/salvage.rs`: finding and replacing damaged files, and reading a damaged store.
 
 mod checked;
+pub(crate) mod damage;
 pub(crate) mod directory;
 mod error;
 mod fjall;
@@ -48,6 +50,7 @@ mod memory;
 pub mod overlay;
 mod raw;
 mod record;
+pub(crate) mod salvage;
 pub mod sequence;
 mod sled;
 pub mod verify;
@@ -187,6 +190,38 @@ pub trait Store: View + 'static {
     /// [`StoreError::ValueTooLong`]. Any other error leaves the outcome open and poisons the store.
     fn apply(&self, batch: &[Write]) -> Result<(), StoreError>;
 
+    /// Like [`Store::apply`], but the batch may use half of the reserve of disk space. The caller must keep the store from growing
+    /// while there is a [`Store::shortage`].
+    #[doc(hidden)]
+    fn apply_in_reserve(&self, batch: &[Write]) -> Result<(), StoreError> {
+        self.apply(batch)
+    }
+
+    /// The free disk space and the reserve in bytes, if the free space was below the reserve at the last check. Does not block.
+    #[doc(hidden)]
+    fn shortage(&self) -> Option<(u64, u64)> {
+        None
+    }
+
+    /// An estimate of the bytes in the engine's files that were replaced, deleted or forgotten since the store was opened, as of the
+    /// last [`Store::housekeep`].
+    #[doc(hidden)]
+    fn garbage_bytes(&self) -> u64 {
+        0
+    }
+
+    /// [`Stats::poisoned`], without the cost of the other statistics.
+    #[doc(hidden)]
+    fn is_poisoned(&self) -> bool {
+        self.stats().poisoned
+    }
+
+    /// Whether a read or a compaction has failed since the last call in a way that indicates a damaged file.
+    #[doc(hidden)]
+    fn take_suspicion(&self) -> bool {
+        false
+    }
+
     /// Nobody reads the records of a family with `from <= key < to` any more: they may vanish at once, later or never,
     /// and it costs less than deleting them. Not remembered over a restart. A second call with the same `from` takes
     /// the place of the first; ranges that begin elsewhere must not overlap. Does not block on the disk.
@@ -269,6 +304,11 @@ pub trait Store: View + 'static {
 
     /// What the store costs at the moment.
     fn stats(&self) -> Stats;
+}
+
+/// The part of the reserve that not even [`Store::apply_in_reserve`] uses, so that the engine can still flush and compact.
+pub(crate) fn untouchable(reserve_bytes: u64) -> u64 {
+    reserve_bytes / 2
 }
 
 /// What a store costs.

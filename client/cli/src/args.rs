@@ -30,6 +30,7 @@ use crate::commands::data::consumer::ConsumerCommand;
 use crate::commands::data::kv::args::{KvCommand, KvOptions};
 use crate::commands::local::config::ConfigCommand;
 use crate::commands::local::demo::DemoArgs;
+use crate::commands::local::salvage::SalvageArgs;
 use crate::commands::local::serve::ServeArgs;
 use crate::commands::local::wan::WanArgs;
 use crate::commands::observe::check::CheckArgs;
@@ -109,6 +110,8 @@ fn with_dashes(command: clap::Command) -> clap::Command {
 pub(crate) enum Command {
     /// Run a node until it receives SIGTERM or SIGINT
     Serve(ServeArgs),
+    /// Save the readable rows of a stopped node whose store is damaged
+    Salvage(SalvageArgs),
     /// Run a local three-region cluster with simulated WAN latency
     Demo(DemoArgs),
     /// Simulate WAN latency between nodes on one machine
@@ -329,6 +332,7 @@ impl Command {
             | Command::Audience(ClusterCommandArgs { printing, .. })
             | Command::Erase(EraseArgs { printing, .. })
             | Command::Topology(TopologyArgs { printing, .. })
+            | Command::Salvage(SalvageArgs { printing, .. })
             | Command::Backup { printing, .. }
             | Command::Conflicts { printing, .. }
             | Command::Repair { printing, .. }
@@ -379,6 +383,7 @@ impl Command {
             Command::Serve(_)
             | Command::Demo(_)
             | Command::Wan(_)
+            | Command::Salvage(_)
             | Command::Config { .. }
             | Command::Context { .. }
             | Command::Certs { .. }

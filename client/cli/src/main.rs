@@ -50,7 +50,7 @@ use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
 use crate::commands::data::kv::args::KvOptions;
 use crate::commands::data::{audience, backup, changes, conflicts, consumer, kv};
-use crate::commands::local::{config, demo, serve, wan};
+use crate::commands::local::{config, demo, salvage, serve, wan};
 use crate::commands::observe::{check, debug, latency, status, top, tune};
 use crate::commands::security::residency::ResidencyCommand;
 use crate::commands::security::{access, audit, certs, erase, keys, residency};
@@ -141,6 +141,7 @@ fn is_offline(command: &Command) -> bool {
 async fn dispatch(command: Command) -> Result<Code, Failure> {
     match command {
         Command::Serve(args) => serve::run(args).await,
+        Command::Salvage(args) => salvage::run(&args),
         // Box this future, because it holds the whole demo and is large.
         Command::Demo(args) => Box::pin(demo::run(args)).await,
         Command::Wan(args) => wan::run(args).await,

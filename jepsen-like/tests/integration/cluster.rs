@@ -478,7 +478,7 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
     };
     for (turn, node) in (1..).zip(0..3) {
         eventually("the format of this version is written", async || {
-            [written(&target, 0).await, written(&target, 2).await] == [Some(3); 2]
+            [written(&target, 0).await, written(&target, 2).await] == [Some(4); 2]
         })
         .await;
         becomes(&mut target, node, Program::Next).await;
@@ -487,7 +487,7 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
     }
     eventually("the next format is written", async || {
         let all = [0, 1, 2].map(|node| written(&target, node));
-        futures_util::future::join_all(all).await == [Some(4); 3]
+        futures_util::future::join_all(all).await == [Some(5); 3]
     })
     .await;
     one_of_each(&mut scribe, 4).await;
@@ -499,7 +499,7 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
         !deaths.is_empty()
     })
     .await;
-    let told = "has format 4, but this version of Hansa reads formats up to 3";
+    let told = "has format 5, but this version of Hansa reads formats up to 4";
     assert!(deaths[0].contains("exit status: 3"), "{deaths:?}");
     assert!(deaths[0].contains(told), "{deaths:?}");
     // Nothing was touched.

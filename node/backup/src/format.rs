@@ -17,7 +17,7 @@
 //!
 //! The checksums are 64-bit XXH3. This module treats the contents of a page as opaque.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use hansa_proto::v1::{KeyspaceInfo, ShardPage};
@@ -56,6 +56,9 @@ pub struct Plan {
     pub cluster_id: String,
     /// The nodes that responded, with their incarnations. Another cluster with the same ID has none of them.
     pub nodes: BTreeMap<String, u32>,
+    /// In a salvaged backup, which has no `nodes`: incarnations that the cluster's nodes may have.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub incarnations: BTreeSet<u32>,
     /// The keyspaces in the backup.
     pub keyspaces: Vec<Keyspace>,
     /// Whether each shard was read from all remaining replicas, with their undecided writes, instead of from one replica.
@@ -190,6 +193,7 @@ impl Plan {
             id: rand::random(),
             cluster_id,
             nodes,
+            incarnations: BTreeSet::new(),
             keyspaces,
             recovered: false,
             key: None,

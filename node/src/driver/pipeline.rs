@@ -326,7 +326,7 @@ fn make_durable(
     batch: &[Write],
 ) -> Result<(), StoreError> {
     let begun = Instant::now();
-    shared.store.apply(batch)?;
+    shared.store.apply_in_reserve(batch)?;
     if shared.rules.broken(DiskMutant::TipBeforeSync) {
         for output in group
             .outputs

@@ -26,14 +26,14 @@ use super::mailbox::{Mail, ReplySender};
 use super::pipeline::{Pipeline, PipelineShared};
 use super::prefetch::{Prefetch, Ticket, Work};
 use super::tips::Listeners;
-use super::{Condition, NextStart, ReadStats, now, stopping};
+use super::{Condition, NextStart, ReadStats, now, shortage, stopping};
 use crate::limits::{
     DISK_FULL_RETRY, EVENTS_PER_TURN, GROUP_BYTES_MAX, GROUPS_IN_FLIGHT_MAX, READS_DEFERRED_MAX,
     STATUS_INTERVAL,
 };
 use crate::mutant::DiskMutant;
-use crate::store::StoreError;
 use crate::store::overlay::{Overlay, Pending};
+use crate::store::{StoreError, untouchable};
 
 /// The longest time without a step, regardless of the wake-up time that the core requested.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
@@ -271,7 +271,16 @@ impl Turns {
             } => self.on_request(id, *request, reply_to),
             Work::Message { envelope, room } => {
                 self.freed_room += room as usize;
-                self.step_unless_failed(Event::Received(envelope));
+                let is_dropped = self
+                    .shared
+                    .store
+                    .shortage()
+                    .is_some_and(shortage::is_severe)
+                    && envelope.from != self.shared.node
+                    && shortage::brings_data(&envelope.message);
+                if !is_dropped {
+                    self.step_unless_failed(Event::Received(envelope));
+                }
             }
             Work::Task(task) if self.failure.is_none() => self.step_with(Input::Task(task)),
             Work::Task(_) => {}
@@ -336,6 +345,14 @@ impl Turns {
             let result = self.read_only(&failure, id, request);
             open.answer(result);
             return;
+        }
+        if let Some(short) = self
+            .shared
+            .store
+            .shortage()
+            .filter(|_| shortage::adds_data(&request.command))
+        {
+            return open.answer(Err(shortage::refusal(short)));
         }
         self.waiting.insert(id, open);
         self.step(Event::Request { id, request });
@@ -585,6 +602,7 @@ impl Turns {
         if at.monotonic < self.publish_at {
             return;
         }
+        self.follow_shortage();
         self.publish_at = at.monotonic + STATUS_INTERVAL;
         if let Some(replica) = &self.replica {
             let unrecoverable = replica.unrecoverable_shards();
@@ -680,6 +698,17 @@ impl Turns {
         }
     }
 
+    /// Publishes whether the free disk space is below the reserve.
+    fn follow_shortage(&mut self) {
+        let (before, now) = match self.shared.store.shortage() {
+            Some(_) => (Condition::Serving, Condition::DiskFull),
+            None => (Condition::DiskFull, Condition::Serving),
+        };
+        if self.failure.is_none() && *self.condition.borrow() == before {
+            self.set_condition(now);
+        }
+    }
+
     /// Logs and publishes a change of the node's condition.
     fn set_condition(&mut self, condition: Condition) {
         match &condition {
@@ -690,8 +719,14 @@ impl Turns {
                 );
             }
             Condition::DiskFull => {
+                let figures = self
+                    .shared
+                    .store
+                    .shortage()
+                    .map(shortage::figures)
+                    .unwrap_or_default();
                 tracing::warn!(
-                    "the disk is full; the node serves only eventual reads until space is freed"
+                    "the disk is full{figures}; the node rejects writes until space is freed"
                 );
             }
             Condition::DiskFailed(cause) => {
@@ -809,8 +844,15 @@ impl Turns {
     /// life immediately.
     fn probe(&self) -> Result<(), StoreError> {
         let store = &self.shared.store;
-        store.room_for(GROUP_BYTES_MAX as u64)?;
-        store.apply(&[Write {
+        match store.room_for(GROUP_BYTES_MAX as u64) {
+            // A node that has half of its reserve can delete data.
+            Err(StoreError::Full { .. })
+                if store.shortage().is_some_and(|(free, reserve)| {
+                    free >= untouchable(reserve) + GROUP_BYTES_MAX as u64
+                }) => {}
+            room => room?,
+        }
+        store.apply_in_reserve(&[Write {
             family: Family::Meta,
             key: Bytes::from_static(PROBE_KEY),
             value: None,
@@ -835,7 +877,12 @@ impl Turns {
             Err(false) => return self.give_up("cannot reopen the store"),
         }
         self.failure = None;
-        self.set_condition(Condition::Serving);
+        self.set_condition(
+            self.shared
+                .store
+                .shortage()
+                .map_or(Condition::Serving, |_| Condition::DiskFull),
+        );
         self.step(Event::Started);
         if let Some(chosen) = self.configuration.clone() {
             self.step(Event::Configuration(chosen));

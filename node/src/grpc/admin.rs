@@ -95,6 +95,17 @@ impl Admin for NodeAdmin {
         self.edge.answer(reply)
     }
 
+    async fn compact(
+        &self,
+        request: Request<v1::CompactRequest>,
+    ) -> Result<Response<v1::CompactReply>, Status> {
+        let reply = self
+            .edge
+            .compact(&self.edge.asker(&request), request.get_ref())
+            .await;
+        self.edge.answer(reply)
+    }
+
     async fn evict_region(
         &self,
         request: Request<v1::EvictRegionRequest>,

@@ -1,5 +1,6 @@
 //! Metrics for the two background checks of stored data: the scrub and repair.
 
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
@@ -20,6 +21,9 @@ pub(crate) struct VerificationMetrics {
     store_damaged: Gauge,
     /// The description of that damage, for the node's status.
     damage: Mutex<Option<String>>,
+    store_healed: Gauge,
+    /// Describes the damaged files that the node has replaced, for its status.
+    healed: Mutex<String>,
     repair_progress: Gauge<f64, AtomicU64>,
     repair_age: Gauge,
 }
@@ -36,6 +40,7 @@ impl VerificationMetrics {
         put(registry, "hansa_store_damaged", &self.store_damaged);
         put(registry, "hansa_repair_progress", &self.repair_progress);
         put(registry, "hansa_repair_age_seconds", &self.repair_age);
+        put(registry, "hansa_store_healed", &self.store_healed);
     }
 
     /// Sets or clears the damage that the scrub has found and that repair cannot fix.
@@ -47,6 +52,20 @@ impl VerificationMetrics {
     /// Describes that damage.
     pub(crate) fn damage(&self) -> Option<String> {
         lock(&self.damage).clone()
+    }
+
+    /// Sets the directories that keep the files that the node has replaced, oldest first.
+    pub(crate) fn set_healed(&self, directories: &[PathBuf]) {
+        self.store_healed.set(directories.len() as i64);
+        *lock(&self.healed) = directories.last().map_or_else(String::new, |newest| {
+            let newest = newest.display();
+            format!("see {newest}/report and check the disk; delete that directory when the node votes again")
+        });
+    }
+
+    /// Advises the operator about those files. Empty if there are none.
+    pub(crate) fn healed(&self) -> String {
+        lock(&self.healed).clone()
     }
 
     pub(super) fn repair(&self, repair: &RepairProgress) {

@@ -46,6 +46,11 @@ pub(super) fn try_mark_suspect(dir: &Path) {
     }
 }
 
+/// Whether the marker exists.
+pub(crate) fn is_suspect(dir: &Path) -> bool {
+    dir.join(SUSPECT).exists()
+}
+
 /// Removes the marker. If that fails, the only cost is another full verification.
 pub(super) fn clear_suspect(dir: &Path) {
     let _ = fs::remove_file(dir.join(SUSPECT));
@@ -59,13 +64,16 @@ pub(super) struct Check<'a> {
     /// The number of keyspaces in the topology.
     pub(super) keyspaces: usize,
     pub(super) verification: Verification,
+    /// Whether the node heals later. A full verification would fail.
+    pub(super) has_damaged_tables: bool,
 }
 
 impl Check<'_> {
     /// Verifies the store. Returns whether every record was read.
     pub(super) fn run(&self, stop: &AtomicBool) -> Result<bool, Unverified> {
-        let reason = reason_to_read_all(self);
-        let is_full = reason.is_some() || self.store.table_bytes() <= SMALL_STORE_BYTES;
+        let reason = reason_to_read_all(self).filter(|_| !self.has_damaged_tables);
+        let is_small = self.store.table_bytes() <= SMALL_STORE_BYTES;
+        let is_full = reason.is_some() || (is_small && !self.has_damaged_tables);
         if let Some(reason) = reason {
             tracing::info!(reason, "verifying all records before serving");
         }
@@ -112,7 +120,7 @@ fn reason_to_read_all(check: &Check<'_>) -> Option<&'static str> {
     };
     if check.verification == Verification::Full {
         Some("requested with `verify` or `--rebuild`")
-    } else if check.dir.join(SUSPECT).exists() {
+    } else if is_suspect(check.dir) {
         Some("the node has found damage, or its disk has failed")
     } else if has_old_keys {
         Some("old data keys are waiting to be discarded")

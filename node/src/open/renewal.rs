@@ -23,6 +23,7 @@ use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::outliving;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::heal::report::DAMAGED;
 use super::{OpenError, Plan, exists, io_error};
 use crate::store::Store;
 use crate::store::directory::{replace_file, sync_names};
@@ -127,7 +128,10 @@ pub(crate) fn old_stores(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut stores = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let is_old = entry.file_name().to_string_lossy().starts_with(OUTDATED);
+        let name = entry.file_name();
+        let is_old = [OUTDATED, DAMAGED]
+            .iter()
+            .any(|it| name.to_string_lossy().starts_with(it));
         if is_old && entry.path().join(LATE).try_exists()? {
             stores.push(entry.path());
         }

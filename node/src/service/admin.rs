@@ -8,19 +8,23 @@
 //! - `admin/check.rs`: the health of the whole cluster, and the resources of every node.
 //! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
+//! - `admin/compact.rs`: starting a compaction and reporting its progress.
+//! - `admin/healing.rs`: waiting until the node may give up damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
 //! - `admin/lost.rs`: reporting keyspaces that lost their only voting replica.
 //! - `admin/trips.rs`: round-trip times between other regions.
 
 pub(crate) mod backup;
 mod check;
+mod compact;
 mod conflicts;
+mod healing;
 pub(crate) mod health;
 mod lost;
 mod repair;
 mod trips;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use hansa_consistency::configuration::Stage;
@@ -33,6 +37,7 @@ use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
 use self::check::PeerReports;
+use self::healing::HealingTurn;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
@@ -40,6 +45,7 @@ use crate::access::{Asker, Who};
 use crate::driver::{Condition, DriverHandle};
 use crate::failure::Failure;
 use crate::limits::{BACKUP_CALLS_MAX, DIGEST_WITHIN};
+use crate::maintenance::Compactions;
 use crate::settings::{
     KEYS_TYPE, Names, NodeSettings, RegionSettings, mixing_name, value_type_name,
 };
@@ -54,6 +60,9 @@ pub(super) struct AdminState {
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
     reports: PeerReports,
+    healing: HealingTurn,
+    /// Set if the node has a maintenance thread.
+    compactions: OnceLock<Arc<Compactions>>,
 }
 
 impl AdminState {
@@ -64,6 +73,8 @@ impl AdminState {
             backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
             reports: PeerReports::default(),
+            healing: HealingTurn::default(),
+            compactions: OnceLock::new(),
         }
     }
 }
@@ -133,16 +144,15 @@ impl Edge {
             lost_keyspaces: self.lost_keyspaces(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
-            damage: self
-                .metrics
-                .verification
-                .damage()
-                .or_else(|| status.damage.clone())
-                .unwrap_or_default(),
+            damage: self.damage(&status),
+            healed: self.metrics.verification.healed(),
+            healing: self.admin.healing.get().is_announced,
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),
                 Condition::Serving => "the disk is not responding".to_owned(),
-                Condition::DiskFull => "the disk is full".to_owned(),
+                Condition::DiskFull => {
+                    format!("the disk is full{}", self.driver.shortage_figures())
+                }
                 Condition::DiskFailed(why) => why.to_string(),
                 Condition::Outdated(_) => {
                     "the node's region was evicted, so the node is rebuilding its data from \
@@ -169,6 +179,17 @@ impl Edge {
         }
     }
 
+    /// Describes the damage that the scrub or the core has found.
+    fn damage(&self, status: &replica::Status) -> String {
+        let awaited = self.admin.healing.get().awaited;
+        match self.metrics.verification.damage() {
+            Some(damage) if !awaited.is_empty() => {
+                format!("{damage} (waiting for {})", awaited.join(", "))
+            }
+            damage => damage.or_else(|| status.damage.clone()).unwrap_or_default(),
+        }
+    }
+
     /// Explains why a node that lost data does not vote yet.
     fn awaiting(&self, obstacle: &Obstacle) -> String {
         let names = self.names();
@@ -183,8 +204,8 @@ impl Edge {
                     .to_owned()
             }
             Obstacle::Damaged => {
-                "a stored record is corrupted; stop the node and start it with `hansa serve \
-                 --rebuild`"
+                "a stored record is corrupted; if the node does not heal itself, stop it and start it with `hansa serve \
+                 --rebuild` (first run `hansa salvage` if it has the only replica of a keyspace)"
                     .to_owned()
             }
             Obstacle::Silent(nodes) => format!(

@@ -67,7 +67,13 @@ fn cgroup_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
     });
     // Without a limit, version 2 has the word `max`, and version 1 has a number larger than any memory.
     let limits = paths.filter_map(|it| fs::read_to_string(it).ok()?.trim().parse::<u64>().ok());
-    limits.min()
+    // Version 1 also reports the lowest limit of all ancestors, including those that a container cannot see.
+    let stat = fs::read_to_string(top.join(below.unwrap_or(Path::new(""))).join("memory.stat"))
+        .unwrap_or_default();
+    let inherited = stat
+        .lines()
+        .find_map(|it| it.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
+    limits.chain(inherited).min()
 }
 
 #[cfg(test)]
@@ -130,6 +136,19 @@ mod tests {
             ("memory/other/memory.limit_in_bytes", "1000\n"),
         ];
         assert_eq!(available(groups, &mounts, &limits), Some(6000));
+    }
+
+    #[test]
+    fn memory_includes_the_limit_of_a_hidden_parent_in_version_1() {
+        let mounts = "40 36 0:36 /pod/1 /memory ro - cgroup cgroup rw,memory\n";
+        let limits = [
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            (
+                "memory/memory.stat",
+                "rss 1\nhierarchical_memory_limit 6000\nhierarchical_memsw_limit 9\n",
+            ),
+        ];
+        assert_eq!(available("4:memory:/pod/1\n", mounts, &limits), Some(6000));
     }
 
     #[test]

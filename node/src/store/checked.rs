@@ -16,10 +16,19 @@ use super::keyring::Keyring;
 use super::raw::{RawBatch, RawStore, RawView};
 use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
-    copy, record,
+    copy, record, untouchable,
 };
 use crate::format::FORMAT;
 use crate::mutant::{DiskMutant, DiskRules};
+
+/// The disk space that must stay free.
+#[derive(Clone, Copy)]
+enum Kept {
+    Reserve,
+    HalfReserve,
+    /// Room for flushes. A compaction may use the rest of the reserve, which is kept for that purpose.
+    Minimum,
+}
 
 /// A [`Store`] over a raw engine.
 pub(super) struct Checked<R> {
@@ -37,6 +46,9 @@ pub(super) struct Checked<R> {
     format: AtomicU8,
     /// Keys and values applied.
     written_bytes: AtomicU64,
+    /// The free disk space and the reserve at the last check.
+    free_bytes: AtomicU64,
+    reserve_bytes: AtomicU64,
     rules: DiskRules,
 }
 
@@ -57,6 +69,8 @@ impl<R: RawStore> Checked<R> {
             poison: OnceLock::new(),
             format: AtomicU8::new(FORMAT),
             written_bytes: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(0),
+            reserve_bytes: AtomicU64::new(0),
             rules: DiskRules::of_process(),
         }
     }
@@ -88,7 +102,7 @@ impl<R: RawStore> Checked<R> {
     }
 
     /// Checks the bounds of every write, and the free space for all of them.
-    fn admit(&self, batch: &[Write]) -> Result<(), StoreError> {
+    fn admit(&self, batch: &[Write], kept: Kept) -> Result<(), StoreError> {
         let mut bytes = 0;
         for write in batch {
             let family = write.family;
@@ -105,9 +119,48 @@ impl<R: RawStore> Checked<R> {
             }
             bytes += (write.key.len() + value) as u64;
         }
-        self.room_for(bytes)?;
+        self.check_room(bytes, kept)?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn check_room(&self, bytes: u64, kept: Kept) -> Result<(), StoreError> {
+        let Some(directory) = &self.directory else {
+            return Ok(());
+        };
+        let free = directory
+            .free_bytes()
+            .map_err(StoreError::io("checking free disk space"))?;
+        let reserve = self.options.reserve_bytes.max(self.raw.compaction_bytes());
+        self.free_bytes.store(free, Ordering::Relaxed);
+        self.reserve_bytes.store(reserve, Ordering::Release);
+        let needed = bytes
+            + match kept {
+                Kept::Reserve => reserve,
+                Kept::HalfReserve => untouchable(reserve),
+                Kept::Minimum => untouchable(self.options.reserve_bytes),
+            };
+        if free < needed {
+            return Err(StoreError::Full { free, needed });
+        }
+        Ok(())
+    }
+
+    fn write(&self, batch: &[Write], kept: Kept) -> Result<(), StoreError> {
+        self.refuse_if_poisoned()?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.admit(batch, kept)?;
+        let (keys, format) = (self.keys.as_deref(), self.format.load(Ordering::Relaxed));
+        let encode = |family: Family, key: &[u8], value: &[u8], stored: &mut Vec<u8>| {
+            record::wrap_into(keys, format, family, key, value, stored);
+        };
+        let batch = RawBatch::new(batch, &encode);
+        if self.rules.broken(DiskMutant::BatchTorn) {
+            return batch.split().try_for_each(|part| self.raw.apply(&part));
+        }
+        self.poison_on_failure("a batch write", self.raw.apply(&batch))
     }
 }
 
@@ -224,20 +277,29 @@ impl<R: RawStore> Store for Checked<R> {
     }
 
     fn apply(&self, batch: &[Write]) -> Result<(), StoreError> {
-        self.refuse_if_poisoned()?;
-        if batch.is_empty() {
-            return Ok(());
-        }
-        self.admit(batch)?;
-        let (keys, format) = (self.keys.as_deref(), self.format.load(Ordering::Relaxed));
-        let encode = |family: Family, key: &[u8], value: &[u8], stored: &mut Vec<u8>| {
-            record::wrap_into(keys, format, family, key, value, stored);
-        };
-        let batch = RawBatch::new(batch, &encode);
-        if self.rules.broken(DiskMutant::BatchTorn) {
-            return batch.split().try_for_each(|part| self.raw.apply(&part));
-        }
-        self.poison_on_failure("a batch write", self.raw.apply(&batch))
+        self.write(batch, Kept::Reserve)
+    }
+
+    fn apply_in_reserve(&self, batch: &[Write]) -> Result<(), StoreError> {
+        self.write(batch, Kept::HalfReserve)
+    }
+
+    fn shortage(&self) -> Option<(u64, u64)> {
+        let reserve = self.reserve_bytes.load(Ordering::Acquire);
+        let free = self.free_bytes.load(Ordering::Relaxed);
+        (free < reserve).then_some((free, reserve))
+    }
+
+    fn garbage_bytes(&self) -> u64 {
+        self.raw.garbage_bytes()
+    }
+
+    fn is_poisoned(&self) -> bool {
+        self.poison.get().is_some()
+    }
+
+    fn take_suspicion(&self) -> bool {
+        self.raw.take_suspicion()
     }
 
     fn forget(&self, family: Family, from: Bytes, to: Bytes) {
@@ -246,20 +308,11 @@ impl<R: RawStore> Store for Checked<R> {
 
     fn write_format(&self, format: u8) {
         self.format.store(format, Ordering::Relaxed);
+        self.raw.write_format(format);
     }
 
     fn room_for(&self, bytes: u64) -> Result<(), StoreError> {
-        let Some(directory) = &self.directory else {
-            return Ok(());
-        };
-        let free = directory
-            .free_bytes()
-            .map_err(StoreError::io("checking free disk space"))?;
-        let needed = self.options.reserve_bytes.max(self.raw.compaction_bytes()) + bytes;
-        if free < needed {
-            return Err(StoreError::Full { free, needed });
-        }
-        Ok(())
+        self.check_room(bytes, Kept::Reserve)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -297,12 +350,16 @@ impl<R: RawStore> Store for Checked<R> {
 
     fn reclaim(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
         self.refuse_if_poisoned()?;
-        self.raw.reclaim(&|bytes| self.room_for(bytes), proceed)
+        self.raw
+            .reclaim(&|bytes| self.check_room(bytes, Kept::Minimum), proceed)
     }
 
     fn housekeep(&self) -> Result<(), StoreError> {
         self.refuse_if_poisoned()?;
-        self.raw.housekeep()
+        self.raw.housekeep()?;
+        // Only updates the result of `shortage`.
+        let _ = self.room_for(0);
+        Ok(())
     }
 
     fn erase_deleted(&self) -> Result<(), StoreError> {

@@ -62,7 +62,7 @@ impl Directory {
 
     /// Where the engine's files are.
     pub(super) fn db(&self) -> PathBuf {
-        self.dir.join("current").join("db")
+        db_of(&self.dir)
     }
 
     /// Bytes on disk of the engine's files, as allocated. Files that vanish while being counted count 0.
@@ -102,6 +102,11 @@ impl Directory {
     }
 }
 
+/// The engine's files of the store in `dir`.
+pub(super) fn db_of(dir: &Path) -> PathBuf {
+    dir.join("current").join("db")
+}
+
 /// Whether a write or sync of the store in `dir` has failed since the store was last opened.
 pub(crate) fn has_failed(dir: &Path) -> bool {
     dir.join(FAILED).exists()
@@ -121,7 +126,8 @@ fn rewrite(path: &Path) -> io::Result<()> {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, StoreError> {
+/// Locks the store in `dir` until the file is closed.
+pub(super) fn lock(dir: &Path) -> Result<File, StoreError> {
     let file = File::options()
         .write(true)
         .create(true)

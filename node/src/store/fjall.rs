@@ -8,7 +8,8 @@
 //!
 //! - A point read returns the newest state of a key, even in the middle of a batch. The adapter reads through
 //!   snapshots.
-//! - The engine silently drops a damaged journal tail. The store sequence detects the loss (`store/sequence.rs`).
+//! - The engine's recovery deletes or truncates the files that it cannot use, and continues without them. The adapter checks all
+//!   manifests and journals first. Batch markers and the store sequence (`store/sequence.rs`) detect the remaining losses.
 //! - The engine does not open a journal whose tail has a gap, and does not always report a failed journal sync. The
 //!   adapter handles both.
 //! - The engine compacts only as a side effect of writes. `maintain` and `reclaim` compact on request.
@@ -16,23 +17,32 @@
 //! # Reading order
 //!
 //! 1. This file: reads, writes and compaction.
-//! 2. `fjall/journal.rs`: checking and syncing the journal.
-//! 3. `fjall/manifest.rs`: checking each tree's metadata before the engine opens it.
-//! 4. `fjall/filter.rs`: dropping and re-encrypting records during compaction.
-//! 5. `fjall/erasure.rs`: removing deleted values from all files.
-//! 6. `fjall/tuning.rs`: the sizes of the block cache, the write buffers and the levels.
-//! 7. `fjall/reclaim.rs`: returning disk space in bounded steps.
+//! 2. `fjall/journal.rs`: checking and syncing the journals.
+//! 3. `fjall/manifest.rs`: each tree's list of tables.
+//! 4. `fjall/markers.rs`: detecting lost batches.
+//! 5. `fjall/filter.rs`: dropping and re-encrypting records during compaction.
+//! 6. `fjall/erasure.rs`: removing deleted values from all files.
+//! 7. `fjall/tuning.rs`: the sizes of the block cache, the write buffers and the levels.
+//! 8. `fjall/garbage.rs` and `fjall/reclaim.rs`: estimating the space that compaction would return, and returning it in bounded steps.
+//! 9. `fjall/table.rs`, `fjall/damage.rs` and `fjall/salvage.rs`: reading damaged tables, replacing them, and reading a whole damaged
+//!    database.
 
+pub(super) mod damage;
 mod erasure;
 mod filter;
+mod garbage;
 mod journal;
 mod manifest;
+mod markers;
 mod reclaim;
+pub(super) mod salvage;
+mod table;
 mod tuning;
 
+use std::fs::{self, File};
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -41,16 +51,21 @@ use fjall::compaction::filter::Factory;
 use fjall::{
     AbstractTree as _, CompressionType, Database, Keyspace, PersistMode, Readable, Snapshot,
 };
+use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Family};
 
 use self::filter::Filter;
+use self::garbage::{Measured, Samples};
 use self::journal::OwnFile;
+use self::manifest::Manifest;
+use self::markers::Markers;
 use self::tuning::Tuning;
 use super::forgotten::Forgotten;
 use super::keyring::Keyring;
 use super::raw::{RawBatch, RawStore, RawView, Room, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
+use crate::lock::lock;
 
 /// The engine's background threads. The first one compacts nothing: it hands such work back to the others, and spins while all of
 /// them are busy. Rows and logs often have long compactions at the same time, so there are enough threads to leave one idle.
@@ -75,7 +90,19 @@ pub(super) struct FjallStore {
     journal: OwnFile,
     /// Held while a batch is written and while a snapshot is taken: the engine's own background work may publish half
     /// of a batch to one that is taken in the middle of it. Reads without a snapshot never wait for it.
-    batches: Mutex<()>,
+    batches: Mutex<Markers>,
+    /// Whether the stored format allows batch markers.
+    may_mark: AtomicBool,
+    /// The number of batches that were applied, and the number that were synced.
+    applied: AtomicU64,
+    synced: AtomicU64,
+    /// For each family, a lower bound of the sequence number of its last write.
+    last_writes: [AtomicU64; Family::ALL.len()],
+    samples: Mutex<Samples>,
+    measured: Mutex<Measured>,
+    garbage_bytes: AtomicU64,
+    /// Set when a read fails in a way that indicates a damaged file.
+    is_suspect: Arc<AtomicBool>,
     has_keys: bool,
     /// By family.
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
@@ -93,6 +120,7 @@ impl FjallStore {
         options: Options,
         keys: Option<&Arc<Keyring>>,
     ) -> Result<FjallStore, StoreError> {
+        check_files(path)?;
         match FjallStore::open_as_is(path, options, keys) {
             Err(StoreError::Broken { .. }) if journal::drop_torn(path)? => {
                 FjallStore::open_as_is(path, options, keys)
@@ -107,12 +135,6 @@ impl FjallStore {
         keys: Option<&Arc<Keyring>>,
     ) -> Result<FjallStore, StoreError> {
         guarded(Engine::Fjall, || {
-            let damage = manifest::damage(path)
-                .map_err(StoreError::io("checking the LSM tree manifests"))?;
-            if let Some(what) = damage {
-                let engine = Engine::Fjall;
-                return Err(StoreError::Broken { engine, what });
-            }
             let forgotten: [Arc<Forgotten>; Family::ALL.len()] = Default::default();
             let tuning = Tuning::of(path, options.cache_bytes);
             retune(path, tuning)?;
@@ -130,17 +152,29 @@ impl FjallStore {
                     .map_err(|error| failure("opening a column family", error))
             };
             let [meta, data, slot, log, conflicts] = Family::ALL;
+            let families = [
+                keyspace(meta)?,
+                keyspace(data)?,
+                keyspace(slot)?,
+                keyspace(log)?,
+                keyspace(conflicts)?,
+            ];
+            let markers = Markers::load(path, &db, &families)?;
+            let last_write = |it: &Keyspace| it.tree.get_highest_seqno().unwrap_or(0).into();
             Ok(FjallStore {
-                families: [
-                    keyspace(meta)?,
-                    keyspace(data)?,
-                    keyspace(slot)?,
-                    keyspace(log)?,
-                    keyspace(conflicts)?,
-                ],
+                last_writes: families.each_ref().map(last_write),
+                families,
                 db,
                 journal,
-                batches: Mutex::default(),
+                batches: Mutex::new(markers),
+                may_mark: AtomicBool::new(false),
+                // The recovered batches may be only in the page cache.
+                applied: AtomicU64::new(1),
+                synced: AtomicU64::new(0),
+                samples: Mutex::default(),
+                measured: Mutex::default(),
+                garbage_bytes: AtomicU64::new(0),
+                is_suspect: Arc::default(),
                 has_keys: keys.is_some(),
                 forgotten,
                 tuning,
@@ -154,7 +188,21 @@ impl FjallStore {
         FjallView {
             families: self.families.clone(),
             snapshot: self.db.snapshot(),
+            is_suspect: Arc::clone(&self.is_suspect),
         }
+    }
+
+    /// Flushes the write buffer of `keyspace` even if it is empty. The engine deletes obsolete files only when it flushes.
+    fn force_flush(&self, keyspace: &Keyspace) -> Result<(), StoreError> {
+        let mut families = self.families.iter().zip(&self.last_writes);
+        if let Some((_, last_write)) = families.find(|it| it.0 == keyspace) {
+            last_write.fetch_max(self.db.seqno(), Ordering::Relaxed);
+        }
+        // Synced at once, because the marker of the next batch may state that all earlier batches are.
+        let mut batch = self.db.batch().durability(Some(PersistMode::SyncData));
+        batch.remove(keyspace, &NOWHERE[..]);
+        batch.commit().map_err(|error| failure("writing", error))?;
+        flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)
     }
 
     /// Empties a long journal once all that it says is in the trees. The engine itself begins a new one only when it is
@@ -194,6 +242,48 @@ impl Drop for FjallStore {
         }
         self.closing.get_or_init(Instant::now);
     }
+}
+
+fn broken(what: String) -> StoreError {
+    let engine = Engine::Fjall;
+    StoreError::Broken { engine, what }
+}
+
+/// Checks that the engine's recovery of an existing database would not delete or truncate anything but an unfinished write.
+fn check_files(db: &Path) -> Result<(), StoreError> {
+    let checking = || StoreError::io("checking the storage engine's files");
+    if !db.try_exists().map_err(checking())?
+        || fs::read_dir(db).map_err(checking())?.next().is_none()
+    {
+        return Ok(());
+    }
+    let require = |path: &Path| match path.try_exists().map_err(checking())? {
+        true => Ok(()),
+        false => Err(broken(format!("{} is missing", path.display()))),
+    };
+    require(&db.join("version"))?;
+    for family in manifest::trees() {
+        let manifest = Manifest::read(db, family)?;
+        manifest.check_is_newest()?;
+        manifest
+            .tables()
+            .try_for_each(|it| require(&manifest.table_path(it.id)))?;
+    }
+    journal::check(db)?;
+    // The engine needs this empty file, but creates it only with a new database.
+    let lock = File::options()
+        .append(true)
+        .create(true)
+        .open(db.join("lock"));
+    lock.map(drop).map_err(checking())
+}
+
+/// Notes a result that indicates a damaged file.
+fn watched<T>(is_suspect: &AtomicBool, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    if result.as_ref().is_err_and(StoreError::condemns) {
+        is_suspect.store(true, Ordering::Relaxed);
+    }
+    result
 }
 
 /// Gives the options of `tuning` to an existing database.
@@ -271,7 +361,10 @@ fn read_failure(family: Family, error: fjall::Error) -> StoreError {
 
 impl RawView for FjallStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        read(&self.db.snapshot(), &self.families, family, key)
+        watched(
+            &self.is_suspect,
+            read(&self.db.snapshot(), &self.families, family, key),
+        )
     }
 
     fn scan(
@@ -294,8 +387,13 @@ impl RawStore for FjallStore {
 
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
-            let mut writes = self.db.batch();
+            let (mut writes, seqno) = (self.db.batch(), self.db.seqno());
+            let (mut touched, mut samples) = ([false; Family::ALL.len()], lock(&self.samples));
             batch.for_each(|family, key, value| {
+                touched[family as usize] = true;
+                if family != Family::Meta {
+                    samples.offer(family, key, value.map_or(0, <[u8]>::len), seqno);
+                }
                 let keyspace = &self.families[family as usize];
                 // Copied into the engine's own kind of bytes. It compares their beginnings without following a
                 // pointer, which its tables in memory do some twenty times for each write and read.
@@ -304,19 +402,31 @@ impl RawStore for FjallStore {
                     None => writes.remove(keyspace, key),
                 }
             });
-            // A panic under the lock leaves nothing half done: it guards no data.
-            let _whole = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+            drop(samples);
+            let mut markers = lock(&self.batches);
+            let applied = self.applied.load(Ordering::Acquire);
+            if markers.have_begun() || self.may_mark.load(Ordering::Relaxed) {
+                let is_synced = self.synced.load(Ordering::Acquire) == applied;
+                markers.add_to(&mut writes, &self.families, &mut touched, is_synced);
+            }
+            for (last_write, _) in self.last_writes.iter().zip(touched).filter(|it| it.1) {
+                last_write.fetch_max(self.db.seqno(), Ordering::Relaxed);
+            }
             writes
                 .commit()
-                .map_err(|error| failure("writing a batch", error))
+                .map_err(|error| failure("writing a batch", error))?;
+            self.applied.store(applied + 1, Ordering::Release);
+            Ok(())
         })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
             // The engine has handed every batch to the system when `apply` returns.
+            let applied = self.applied.load(Ordering::Acquire);
             let synced = self.journal.sync();
             synced.map_err(StoreError::io("syncing the journal"))?;
+            self.synced.fetch_max(applied, Ordering::Release);
             // Writes nothing: it fails when anything failed in the background meanwhile.
             self.db
                 .persist(PersistMode::Buffer)
@@ -326,6 +436,18 @@ impl RawStore for FjallStore {
 
     fn forget(&self, family: Family, from: Bytes, to: Bytes) {
         self.forgotten[family as usize].add(from, to);
+    }
+
+    fn write_format(&self, format: u8) {
+        self.may_mark.store(format >= FORMAT_4, Ordering::Relaxed);
+    }
+
+    fn garbage_bytes(&self) -> u64 {
+        self.garbage_bytes.load(Ordering::Relaxed)
+    }
+
+    fn take_suspicion(&self) -> bool {
+        self.is_suspect.swap(false, Ordering::Relaxed)
     }
 
     fn maintain(&self) -> Result<(), StoreError> {
@@ -340,13 +462,17 @@ impl RawStore for FjallStore {
         room: &Room<'_>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
-        guarded(Engine::Fjall, || {
+        let reclaimed = guarded(Engine::Fjall, || {
             self.reclaim_space(reclaim::WHOLE_BYTES_MAX, tuning::TABLE_BYTES, room, proceed)
-        })
+        });
+        watched(&self.is_suspect, reclaimed)
     }
 
     fn housekeep(&self) -> Result<(), StoreError> {
-        guarded(Engine::Fjall, || self.keep_house())
+        watched(
+            &self.is_suspect,
+            guarded(Engine::Fjall, || self.keep_house()),
+        )
     }
 
     fn compaction_bytes(&self) -> u64 {
@@ -366,14 +492,6 @@ impl RawStore for FjallStore {
         let pinned = trees.map(|it| it.pinned_filter_size() + it.pinned_block_index_size());
         Some(self.db.cache_size() + self.db.write_buffer_size() + pinned.sum::<usize>() as u64)
     }
-}
-
-/// Flushes the write buffer of `keyspace` even if it is empty. The engine deletes obsolete files only when it flushes.
-fn force_flush(db: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
-    keyspace
-        .remove(&NOWHERE[..])
-        .map_err(|error| failure("writing", error))?;
-    flush(db, keyspace, Instant::now() + FLUSH_WAIT_MAX)
 }
 
 /// Has the write buffer of `keyspace` written out, and waits for it: compaction sees only what is in files.
@@ -412,11 +530,15 @@ fn read(
 struct FjallView {
     families: [Keyspace; Family::ALL.len()],
     snapshot: Snapshot,
+    is_suspect: Arc<AtomicBool>,
 }
 
 impl RawView for FjallView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        read(&self.snapshot, &self.families, family, key)
+        watched(
+            &self.is_suspect,
+            read(&self.snapshot, &self.families, family, key),
+        )
     }
 
     fn scan(
@@ -427,6 +549,33 @@ impl RawView for FjallView {
         order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
+        let before = (
+            from,
+            Some(to.map_or(markers::START, |it| it.min(markers::START))),
+        );
+        let after = (from.max(markers::END), to);
+        let ranges = [before, after].into_iter();
+        let ranges = ranges.filter(|(from, to)| to.is_none_or(|to| *from < to));
+        for (from, to) in order.arrange(ranges) {
+            let scanned = self.scan_range(family, from, to, order, visit);
+            if watched(&self.is_suspect, scanned)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FjallView {
+    /// Scans a range that has no batch markers.
+    fn scan_range(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut Visit<'_>,
+    ) -> Result<ControlFlow<()>, StoreError> {
         // The engine has no empty keys, not even as bounds.
         let from = match from {
             [] => Bound::Unbounded,
@@ -439,16 +588,16 @@ impl RawView for FjallView {
                 .range::<&[u8], _>(&self.families[family as usize], (from, to)))
         })?;
         let mut pairs = order.arrange(pairs);
-        // The visitor runs outside the guard: its panics are its caller's.
+        // The visitor runs outside the guard, so that its panics reach its caller.
         while let Some((key, value)) = guarded(Engine::Fjall, || {
             let pair = pairs.next().map(fjall::Guard::into_inner).transpose();
             pair.map_err(|error| read_failure(family, error))
         })? {
-            if visit(&key, taken(value)) == ControlFlow::Break(()) {
-                break;
+            if visit(&key, taken(value)).is_break() {
+                return Ok(ControlFlow::Break(()));
             }
         }
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     }
 }
 

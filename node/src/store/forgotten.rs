@@ -33,6 +33,14 @@ impl Forgotten {
         let (_, end) = ranges.range::<[u8], _>(upto).next_back()?;
         (key < &end[..]).then(|| end.clone())
     }
+
+    /// The start and the end of each range.
+    pub(super) fn ranges(&self) -> BTreeMap<Bytes, Bytes> {
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
 }
 
 #[cfg(test)]

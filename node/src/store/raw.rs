@@ -122,6 +122,19 @@ pub(super) trait RawStore: RawView + 'static {
     /// As [`Store::forget`](super::Store::forget); an engine may keep everything.
     fn forget(&self, _family: Family, _from: Bytes, _to: Bytes) {}
 
+    /// As [`Store::write_format`](super::Store::write_format).
+    fn write_format(&self, _format: u8) {}
+
+    /// As [`Store::garbage_bytes`](super::Store::garbage_bytes).
+    fn garbage_bytes(&self) -> u64 {
+        0
+    }
+
+    /// As [`Store::take_suspicion`](super::Store::take_suspicion).
+    fn take_suspicion(&self) -> bool {
+        false
+    }
+
     /// Compacts.
     fn maintain(&self) -> Result<(), StoreError>;
 

@@ -984,7 +984,7 @@ fn unusable_tokens_are_rejected_with_a_specific_reason() {
     assert_eq!(options.context.get(RegionId(2)), Hlc::from_ms(999_000));
 
     let mut newer = good.to_vec();
-    newer[0] = 3;
+    newer[0] = 4;
     let early = Hlc::from_ms(1);
     let cases = [
         (good.slice(1..), "SESSION_TOKEN_MALFORMED"),

@@ -3100,6 +3100,33 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A request for the progress of compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactRequest {
+    /// Whether to request a compaction. If one is running, another follows it.
+    #[prost(bool, tag = "1")]
+    pub start: bool,
+}
+/// The progress of the last requested compaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactReply {
+    /// The node's name.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Whether a requested compaction has not ended yet.
+    #[prost(bool, tag = "2")]
+    pub running: bool,
+    /// The size of the store on disk before the last compaction that ended, in bytes. Absent if none has ended
+    /// since the node started.
+    #[prost(uint64, optional, tag = "3")]
+    pub before_bytes: ::core::option::Option<u64>,
+    /// The size after that compaction, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub after_bytes: u64,
+    /// The reason why that compaction failed, or empty if it succeeded.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+}
 /// A request for the most frequently used keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HotKeysRequest {}
@@ -3302,6 +3329,12 @@ pub struct StatusReply {
     /// The node's zone within its region. Empty if it has none.
     #[prost(string, tag = "40")]
     pub zone: ::prost::alloc::string::String,
+    /// Advice for the operator if the node has replaced damaged files and still keeps them. Otherwise empty.
+    #[prost(string, tag = "41")]
+    pub healed: ::prost::alloc::string::String,
+    /// Whether the node is about to restart in order to give up damaged shards.
+    #[prost(bool, tag = "42")]
+    pub healing: bool,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4573,6 +4606,26 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Repair"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports the progress of a requested compaction, and optionally requests one. A compaction returns the disk
+        /// space of deleted and overwritten data. The node also compacts by itself when it is nearly idle.
+        pub async fn compact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompactRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompactReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Compact");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Compact"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Evicts another region that will be down for a long time. The cluster then garbage-collects tombstones
         /// without waiting for that region. When its nodes return, they rebuild their data and merge in the writes
         /// that the region accepted in the meantime. Fails with INVALID if any node in the region is reachable. The
@@ -4801,6 +4854,14 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::RepairRequest>,
         ) -> std::result::Result<tonic::Response<super::RepairReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reports the progress of a requested compaction, and optionally requests one. A compaction returns the disk
+        /// space of deleted and overwritten data. The node also compacts by itself when it is nearly idle.
+        async fn compact(
+            &self,
+            request: tonic::Request<super::CompactRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompactReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Evicts another region that will be down for a long time. The cluster then garbage-collects tombstones
@@ -5472,6 +5533,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RepairSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Admin/Compact" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompactSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::CompactRequest>
+                    for CompactSvc<T> {
+                        type Response = super::CompactReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::compact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompactSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -215,7 +215,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             // Above `peers`, because it routes the peer port and re-exports the handshake.
             &["grpc"],
             &["configuration"],
-            &["server"],
+            &["salvage", "server"],
         ],
     ),
 ];

@@ -26,7 +26,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         "Monitoring",
         &["status", "check", "top", "latency", "debug"],
     ),
-    ("Backup and recovery", &["backup", "repair", "admin"]),
+    (
+        "Backup and recovery",
+        &["backup", "repair", "salvage", "admin"],
+    ),
     (
         "Security",
         &["certs", "access", "keys", "audit", "residency", "erase"],

@@ -13,8 +13,10 @@
 //! 5. `repair.rs`: compare the rows of replicas, and fix rows that differ.
 //! 6. `admin.rs`: evict a region, wait for a node's readmission, and cut or heal the links of a demo.
 //! 7. `recover.rs`: salvage the data after a majority of regions is permanently lost.
+//! 8. `compact.rs`: return the disk space of deleted data.
 
 pub(crate) mod admin;
+mod compact;
 pub(crate) mod keyspace;
 pub(crate) mod node;
 mod recover;

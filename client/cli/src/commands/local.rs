@@ -13,11 +13,13 @@
 //! 5. `monitoring/`: generates Prometheus alert rules and a Grafana dashboard.
 //! 6. `wan.rs`: a proxy that adds latency between nodes, for testing.
 //! 7. `demo/`: runs a whole three-region cluster.
+//! 8. `salvage.rs`: saves the readable rows of a damaged node.
 
 pub(crate) mod config;
 pub(crate) mod demo;
 mod join;
 mod monitoring;
 mod node_args;
+pub(crate) mod salvage;
 pub(crate) mod serve;
 pub(crate) mod wan;

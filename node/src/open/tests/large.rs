@@ -34,6 +34,7 @@ fn start(fixture: &Fixture, provider: Option<&Provider>) -> Result<Node, OpenErr
         fixture.plan(),
         provider,
         Verification::Auto,
+        &Healing::Never,
         &AtomicBool::new(false),
     )
 }
@@ -74,7 +75,14 @@ fn startup_reads_the_rows_only_on_request_or_suspicion_and_never_forgets_damage(
         rebuild: true,
         ..fixture.plan()
     };
-    let rebuilt = open_with(plan, None, Verification::Auto, &AtomicBool::new(false)).unwrap();
+    let rebuilt = open_with(
+        plan,
+        None,
+        Verification::Auto,
+        &Healing::Never,
+        &AtomicBool::new(false),
+    )
+    .unwrap();
     assert!(rebuilt.opened.lost && !fixture.path("suspect").exists());
 }
 

@@ -83,13 +83,23 @@ impl Edge {
             return reports.clone();
         }
         let status = self.driver.status();
-        let calls = join_all(status.peers.iter().map(|peer| self.peer_report(peer)));
+        let calls = join_all(
+            status
+                .peers
+                .iter()
+                .map(|peer| self.peer_report(peer, peer.reachable)),
+        );
         let reports = calls.await;
         *latest = Some((Instant::now(), reports.clone()));
         reports
     }
 
-    async fn peer_report(&self, peer: &PeerStatus) -> v1::NodeReport {
+    /// Requests a peer's report, if `may_be_reachable`.
+    pub(super) async fn peer_report(
+        &self,
+        peer: &PeerStatus,
+        may_be_reachable: bool,
+    ) -> v1::NodeReport {
         let names = self.names();
         let without_report = |error: &str| v1::NodeReport {
             node: names.node_name(peer.node).to_owned(),
@@ -98,7 +108,7 @@ impl Edge {
             ..v1::NodeReport::default()
         };
         let channel = self.neighbours().get(peer.node);
-        let Some(channel) = channel.filter(|_| peer.reachable) else {
+        let Some(channel) = channel.filter(|_| may_be_reachable) else {
             return without_report(UNREACHABLE);
         };
         let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);

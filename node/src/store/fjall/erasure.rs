@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use fjall::PersistMode;
 use hansa_consistency::port::Family;
 
-use super::{FLUSH_WAIT_MAX, FjallStore, NOWHERE, failure, force_flush};
+use super::{FLUSH_WAIT_MAX, FjallStore, NOWHERE, broken, failure};
+use crate::store::StoreError;
 use crate::store::raw::RawStore as _;
-use crate::store::{Engine, StoreError};
 
 /// The engine starts a new journal at the first flush after the journal has reached this size (`worker_pool.rs`), in bytes.
 const JOURNAL_FULL_BYTES: usize = 64_000_000;
@@ -23,20 +23,13 @@ const PADDING_BYTES: usize = 1 << 20;
 /// The pause between two checks for open snapshots and old journals.
 const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
-fn unfinished(what: &str) -> StoreError {
-    StoreError::Broken {
-        engine: Engine::Fjall,
-        what: what.to_owned(),
-    }
-}
-
 impl FjallStore {
     pub(super) fn erase(&self) -> Result<(), StoreError> {
         // Syncs follow the journals one by one, and must not find that the next journal is already deleted.
         let journal = self.journal.synced_number();
         let journal = journal.map_err(StoreError::io("listing the journals"))?;
         let journal =
-            journal.ok_or_else(|| unfinished("the new journal has not been synced yet"))?;
+            journal.ok_or_else(|| broken("the new journal has not been synced yet".into()))?;
         self.pad_journal(journal)?;
         // Compaction keeps every value that an open snapshot can read.
         self.release_old_files(journal)?;
@@ -76,14 +69,14 @@ impl FjallStore {
         loop {
             let unneeded = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
             for keyspace in &self.families {
-                force_flush(&self.db, keyspace)?;
+                self.force_flush(keyspace)?;
             }
             if unneeded >= written && !self.has_journal(journal)? {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(unfinished(
-                    "a long read or an old journal still holds deleted values",
+                return Err(broken(
+                    "a long read or an old journal still holds deleted values".into(),
                 ));
             }
             std::thread::sleep(RECHECK_AFTER);

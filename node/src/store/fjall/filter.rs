@@ -15,6 +15,7 @@ use fjall::compaction::filter::{
 };
 use hansa_consistency::port::Family;
 
+use super::markers;
 use crate::store::forgotten::Forgotten;
 use crate::store::keyring::Keyring;
 use crate::store::record;
@@ -81,6 +82,7 @@ impl CompactionFilter for Filter {
         Ok(match (&self.end, &self.keys) {
             // An older record may come to light under the key. Nobody looks.
             (Some(_), _) => Verdict::Destroy,
+            (None, _) if markers::is_marker(key) => Verdict::Keep,
             (None, Some(keys)) => match record::rewrap(keys, self.family, key, &item.value()?) {
                 Some(record) => Verdict::ReplaceValue(record[..].into()),
                 None => Verdict::Keep,

@@ -1,70 +1,200 @@
-//! Checks the metadata at the head of each `fjall` tree before the engine opens it.
+//! Reads and replaces the *manifest* of a `fjall` tree, which lists the tree's tables, without the engine.
 //!
-//! If these bytes are damaged, the engine panics while it holds its locks, and panics again during cleanup. The second
-//! panic aborts the process without a useful error.
+//! The engine must not open a tree whose manifest is missing, outdated or damaged. It would delete the tree or the unlisted tables, or
+//! panic twice and abort the process. It stores a checksum of each manifest, but never verifies it.
 //!
-//! The engine also stores a checksum of each manifest, but never verifies it. A damaged list of tables would make it delete the
-//! unlisted tables. The store sequence does not detect that loss, because the sequence is in another tree.
+//! ```text
+//! keyspaces/TREE/current     manifest number u64 | xxh3-128 of the manifest | 0        (`version/persist.rs`)
+//! keyspaces/TREE/vNUMBER     an archive whose section `tables` is
+//!                            levels u8 | per level: runs u8 | per run: tables u32 | per table: ID u64 | 0 | xxh3-128 | seqno u64
+//! keyspaces/TREE/tables/ID   a table
+//! ```
+//!
+//! Numbers are little-endian.
 
-use std::io::Read as _;
-use std::path::Path;
-use std::{fs, io};
+use std::fs::{self, File};
+use std::io::{self, Cursor, Write as _};
+use std::path::{Path, PathBuf};
 
+use bytes::{Buf as _, BufMut as _};
+use hansa_consistency::port::Family;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The parts that the engine takes for granted, with what stands in those of one byte.
-const PARTS: [(&[u8], Option<u8>); 4] = [
-    (b"format_version", None),
-    (b"tree_type", None),
-    (b"level_count", Some(7)),
-    (b"filter_hash_type", Some(0)),
-];
+use super::broken;
+use crate::store::StoreError;
+use crate::store::directory::{replace_file, sync_names};
 
-/// Looks at all trees of the database in `db`; what is wrong, in words. What the engine reports by itself is left to it.
-pub(super) fn damage(db: &Path) -> io::Result<Option<String>> {
-    let trees = match fs::read_dir(db.join("keyspaces")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        trees => trees?,
-    };
-    for tree in trees {
-        let tree = tree?.path();
-        let current = fs::read(tree.join("current")).ok();
-        let Some(number) = current.as_deref().and_then(<[u8]>::first_chunk) else {
-            continue;
+const CURRENT: &str = "current";
+
+const TABLES: &[u8] = b"tables";
+
+/// The engine's own catalog, which is `None`, and the families. A tree's position is its number.
+pub(super) fn trees() -> impl Iterator<Item = Option<Family>> {
+    [None].into_iter().chain(Family::ALL.map(Some))
+}
+
+pub(super) fn tree_number(family: Option<Family>) -> u64 {
+    family.map_or(0, |it| it as u64 + 1)
+}
+
+pub(super) fn tree_path(db: &Path, family: Option<Family>) -> PathBuf {
+    db.join("keyspaces").join(tree_number(family).to_string())
+}
+
+/// A table as its manifest lists it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct ListedTable {
+    pub(super) id: u64,
+    /// The checksum of the whole file.
+    pub(super) checksum: u128,
+    /// The engine adds this to the sequence number of each of the table's records.
+    pub(super) seqno: u64,
+}
+
+/// The current manifest of one tree.
+pub(super) struct Manifest {
+    tree: PathBuf,
+    number: u64,
+    content: Vec<u8>,
+    /// By level and run.
+    levels: Vec<Vec<Vec<ListedTable>>>,
+}
+
+/// Reads a file whose absence is damage.
+fn read_required(path: &Path) -> Result<Vec<u8>, StoreError> {
+    fs::read(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => broken(format!("{} is missing", path.display())),
+        _ => StoreError::io("reading a manifest of the storage engine")(error),
+    })
+}
+
+impl Manifest {
+    /// # Errors
+    /// [`StoreError::Broken`] if the manifest is missing or damaged.
+    pub(super) fn read(db: &Path, family: Option<Family>) -> Result<Manifest, StoreError> {
+        let tree = tree_path(db, family);
+        let marker = tree.join(CURRENT);
+        let current = read_required(&marker)?;
+        let mut current = &current[..];
+        let (Ok(number), Ok(checksum)) = (current.try_get_u64_le(), current.try_get_u128_le())
+        else {
+            return Err(broken(format!("{} is truncated", marker.display())));
         };
-        let manifest = tree.join(format!("v{}", u64::from_le_bytes(*number)));
-        let Ok(parts) = sfa::Reader::new(&manifest) else {
-            continue;
+        let path = tree.join(format!("v{number}"));
+        let content = read_required(&path)?;
+        let is_intact = xxh3_128(&content) == checksum;
+        let levels = is_intact.then(|| parse_levels(&content)).flatten();
+        let mismatch = || {
+            let path = path.display();
+            broken(format!("the manifest {path} does not match its checksum"))
         };
-        for (name, wanted) in PARTS {
-            let named = || String::from_utf8_lossy(name);
-            let Some(part) = parts.toc().section(name) else {
-                return Ok(Some(format!(
-                    "the manifest {} has no {} section",
-                    manifest.display(),
-                    named()
-                )));
-            };
-            let mut found = Vec::new();
-            part.buf_reader(&manifest)?
-                .take(2)
-                .read_to_end(&mut found)?;
-            if wanted.is_some_and(|wanted| found != [wanted]) {
-                return Ok(Some(format!(
-                    "the manifest {} has an invalid {} section",
-                    manifest.display(),
-                    named()
-                )));
+        Ok(Manifest {
+            levels: levels.ok_or_else(mismatch)?,
+            tree,
+            number,
+            content,
+        })
+    }
+
+    /// Checks that `current` is not an older copy. A crash can leave only the next manifest behind.
+    pub(super) fn check_is_newest(&self) -> Result<(), StoreError> {
+        let listing = StoreError::io("listing the storage engine's files");
+        for entry in fs::read_dir(&self.tree).map_err(listing)?.flatten() {
+            let name = entry.file_name();
+            let number = name
+                .to_str()
+                .and_then(|it| it.strip_prefix('v')?.parse().ok());
+            if number > Some(self.number + 1) {
+                let marker = self.tree.join(CURRENT);
+                return Err(broken(format!("{} is outdated", marker.display())));
             }
         }
-        // The file `current` holds: manifest number u64 | xxh3-128 of the manifest | 0 (`version/persist.rs`).
-        let checksum = xxh3_128(&fs::read(&manifest)?).to_le_bytes();
-        if current.as_deref().and_then(|it| it.get(8..24)) != Some(&checksum[..]) {
-            return Ok(Some(format!(
-                "the manifest {} does not match its checksum",
-                manifest.display()
-            )));
+        Ok(())
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = ListedTable> + '_ {
+        self.levels.iter().flatten().flatten().copied()
+    }
+
+    pub(super) fn table_path(&self, id: u64) -> PathBuf {
+        self.tree.join("tables").join(id.to_string())
+    }
+
+    /// Atomically replaces a table of a closed tree with another table, or removes it. The engine deletes the old file when it next
+    /// opens the tree.
+    pub(super) fn replace(mut self, id: u64, with: Option<ListedTable>) -> io::Result<()> {
+        for level in &mut self.levels {
+            for run in level.iter_mut() {
+                let replaced = |it: &ListedTable| if it.id == id { with } else { Some(*it) };
+                *run = run.iter().filter_map(replaced).collect();
+            }
+            level.retain(|run| !run.is_empty());
+        }
+        let mut next = Cursor::new(Vec::new());
+        let mut writer = sfa::Writer::from_writer(&mut next);
+        let archive = sfa::Reader::from_reader(&mut Cursor::new(&self.content));
+        for entry in archive.map_err(io::Error::other)?.toc().iter() {
+            writer.start(entry.name())?;
+            match entry.name() {
+                TABLES => writer.write_all(&encode_levels(&self.levels))?,
+                _ => writer.write_all(section(&self.content, entry).unwrap_or_default())?,
+            }
+        }
+        writer.finish().map_err(io::Error::other)?;
+        let (next, number) = (next.into_inner(), self.number + 1);
+        let mut file = File::create(self.tree.join(format!("v{number}")))?;
+        file.write_all(&next)?;
+        file.sync_all()?;
+        sync_names(&self.tree)?;
+        let mut current = Vec::new();
+        current.put_u64_le(number);
+        current.put_u128_le(xxh3_128(&next));
+        current.put_u8(0);
+        replace_file(&self.tree.join(CURRENT), &current)
+    }
+}
+
+fn section<'a>(archive: &'a [u8], entry: &sfa::TocEntry) -> Option<&'a [u8]> {
+    archive
+        .get(entry.pos() as usize..)?
+        .get(..entry.len() as usize)
+}
+
+fn parse_levels(manifest: &[u8]) -> Option<Vec<Vec<Vec<ListedTable>>>> {
+    let archive = sfa::Reader::from_reader(&mut Cursor::new(manifest)).ok()?;
+    let mut input = section(manifest, archive.toc().section(TABLES)?)?;
+    let table = |input: &mut &[u8]| {
+        let (id, _checksum_type) = (input.try_get_u64_le().ok()?, input.try_get_u8().ok()?);
+        Some(ListedTable {
+            id,
+            checksum: input.try_get_u128_le().ok()?,
+            seqno: input.try_get_u64_le().ok()?,
+        })
+    };
+    let run = |input: &mut &[u8]| {
+        (0..input.try_get_u32_le().ok()?)
+            .map(|_| table(input))
+            .collect()
+    };
+    let level = |input: &mut &[u8]| (0..input.try_get_u8().ok()?).map(|_| run(input)).collect();
+    (0..input.try_get_u8().ok()?)
+        .map(|_| level(&mut input))
+        .collect()
+}
+
+fn encode_levels(levels: &[Vec<Vec<ListedTable>>]) -> Vec<u8> {
+    let mut out = vec![levels.len() as u8];
+    for level in levels {
+        out.put_u8(level.len() as u8);
+        for run in level {
+            out.put_u32_le(run.len() as u32);
+            for table in run {
+                out.put_u64_le(table.id);
+                out.put_u8(0);
+                out.put_u128_le(table.checksum);
+                out.put_u64_le(table.seqno);
+            }
         }
     }
-    Ok(None)
+    out
 }

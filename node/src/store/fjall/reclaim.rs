@@ -9,6 +9,7 @@
 //! never rewrites a table that no newer table overlaps. Erasure and key rotation must reach every table, so they use
 //! `maintain`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use fjall::{AbstractTree as _, AnyTree, Keyspace};
 use hansa_consistency::port::Family;
 use lsm_tree::compaction::CompactionStrategy;
 
-use super::{FLUSH_WAIT_MAX, FjallStore, failure, flush, force_flush};
+use super::{FLUSH_WAIT_MAX, FjallStore, failure, flush, read_failure};
 use crate::store::StoreError;
 use crate::store::raw::Room;
 
@@ -34,6 +35,9 @@ const DELETIONS_STEP_FACTOR: u64 = 8;
 
 /// Deletions are worth larger steps if they are more than the family's records divided by this number.
 const DELETIONS_DIVISOR: u64 = 20;
+
+/// An upper estimate of the bytes that a table needs for each record besides its key and value.
+const RECORD_OVERHEAD_BYTES: u64 = 32;
 
 /// The levels between level 0 and the last level.
 const MIDDLE_LEVELS: usize = 5;
@@ -62,15 +66,17 @@ impl FjallStore {
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
         let step_bytes = STEP_TABLES_MAX * table_bytes;
-        let largest = self.families.iter().map(Keyspace::disk_space).max();
-        // Checked first, so that the small families are not compacted again at every attempt.
-        room(largest.unwrap_or(0).min(step_bytes))?;
-        for keyspace in &self.families {
+        let mut largest_first: Vec<_> = Family::ALL.into_iter().zip(&self.families).collect();
+        // If the largest family does not fit, the small families are not compacted again at every attempt.
+        largest_first.sort_by_key(|it| Reverse(it.1.disk_space()));
+        for (family, keyspace) in largest_first {
             if !proceed() {
                 return Ok(false);
             }
             let bytes = keyspace.disk_space();
-            if bytes <= whole_bytes_max && room(bytes).is_ok() {
+            if bytes <= whole_bytes_max
+                && (room(bytes).is_ok() || self.live_records_fit(family, room)?)
+            {
                 self.compact_whole(keyspace)?;
                 continue;
             }
@@ -88,6 +94,35 @@ impl FjallStore {
         Ok(true)
     }
 
+    /// Whether the disk has room for the records that a compaction of a family would keep. Reads them all.
+    fn live_records_fit(&self, family: Family, room: &Room<'_>) -> Result<bool, StoreError> {
+        let mut bytes = 0;
+        for record in self.families[family as usize].iter() {
+            let (key, value) = record.into_inner().map_err(|it| read_failure(family, it))?;
+            if self.forgotten[family as usize].end_at(&key).is_none() {
+                bytes += (key.len() + value.len()) as u64 + RECORD_OVERHEAD_BYTES;
+            }
+        }
+        Ok(room(bytes).is_ok())
+    }
+
+    /// Flushes each family that keeps old journals alive although it has nothing to flush.
+    ///
+    /// The engine deletes a journal when each family has a table with a later sequence number. A compaction that drops a family's
+    /// newest deletions lowers that number again (fjall issue 288).
+    fn release_journals(&self) -> Result<(), StoreError> {
+        for (keyspace, last_write) in self.families.iter().zip(&self.last_writes) {
+            let (tree, last_write) = (&keyspace.tree, last_write.load(Ordering::Relaxed));
+            if self.db.journal_count() > 1
+                && tree.get_highest_memtable_seqno().is_none()
+                && tree.get_highest_persisted_seqno().unwrap_or(0) < last_write
+            {
+                self.force_flush(keyspace)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Rewrites every table of a family.
     pub(super) fn compact_whole(&self, keyspace: &Keyspace) -> Result<(), StoreError> {
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
@@ -95,7 +130,7 @@ impl FjallStore {
             .major_compact()
             .map_err(|error| failure("compacting", error))?;
         // The engine removes the files that this replaced with the next flush of a write buffer that holds something.
-        force_flush(&self.db, keyspace)
+        self.force_flush(keyspace)
     }
 
     /// Merges the upper levels of a family into its last level. Returns `false` if `proceed` ended the work early.
@@ -142,7 +177,7 @@ impl FjallStore {
             // A flush of any family deletes the replaced tables of all families. A flush of this family would add work.
             let [meta, ledger] =
                 [Family::Meta, Family::Ledger].map(|it| &self.families[it as usize]);
-            force_flush(&self.db, if keyspace == meta { ledger } else { meta })?;
+            self.force_flush(if keyspace == meta { ledger } else { meta })?;
             return Ok(true);
         }
         if is_busy {
@@ -186,6 +221,7 @@ impl FjallStore {
                 .min(self.tuning.compaction_bytes(Family::Log));
         self.compaction_bytes.store(needed, Ordering::Relaxed);
         self.compact_halted()?;
+        self.release_journals()?;
         while self.drop_forgotten_tables(Family::Log)? {}
         // The engine keeps a flushed buffer in memory until it next rotates the buffer of any family. Without this rotation
         // of a small buffer, the large buffers would take twice their size.
@@ -194,7 +230,7 @@ impl FjallStore {
             let rotated = self.families[Family::Meta as usize].rotate_memtable();
             rotated.map_err(|error| failure("flushing a write buffer", error))?;
         }
-        Ok(())
+        self.estimate_garbage()
     }
 
     /// Drops the tables that are completely inside one forgotten range, without reading them. Returns whether it found any.

@@ -58,7 +58,7 @@ fn write_table(
 /// The sizes of the table files of a family, including replaced tables.
 fn table_files(store: &FjallStore, family: Family) -> Vec<u64> {
     let folder = store.families[family as usize].path().join("tables");
-    let files = std::fs::read_dir(folder).unwrap();
+    let files = fs::read_dir(folder).unwrap();
     let sizes = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len()));
     sizes.collect()
 }
@@ -69,7 +69,9 @@ fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
     write_table(&store, family, 0..ROWS, Some(0));
     let tree = &store.families[family as usize].tree;
     tree.major_compact(SMALL_TABLE_BYTES, 0).unwrap();
-    force_flush(&store.db, &store.families[Family::Meta as usize]).unwrap();
+    store
+        .force_flush(&store.families[Family::Meta as usize])
+        .unwrap();
     store
 }
 
@@ -103,7 +105,10 @@ fn tuning_reaches_a_store_of_an_earlier_release() {
     let dir = tempfile::tempdir().unwrap();
     {
         let db = Database::builder(dir.path()).open().unwrap();
-        let data = db.keyspace("data", KeyspaceCreateOptions::default).unwrap();
+        let [_, data, ..] = Family::ALL.map(|it| {
+            db.keyspace(it.name(), KeyspaceCreateOptions::default)
+                .unwrap()
+        });
         data.insert(&key(0)[..], &value(0, 0)[..]).unwrap();
         data.rotate_memtable_and_wait().unwrap();
         // One table of the last level, with a whole filter.
@@ -217,9 +222,12 @@ fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
 fn reclaim_changes_nothing_without_room() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 16 * MIB);
+    (0..2).for_each(|round| write_table(&store, Family::Data, 0..10, Some(round)));
+    let before = table_files(&store, Family::Data);
     let full = |needed| Err(StoreError::Full { free: 0, needed });
-    let outcome = store.reclaim(&full, &mut || panic!("no step may begin"));
+    let outcome = store.reclaim(&full, &mut || true);
     assert!(matches!(outcome, Err(StoreError::Full { .. })));
+    assert_eq!(table_files(&store, Family::Data), before);
 }
 
 #[test]
@@ -296,18 +304,18 @@ fn a_manifest_that_omits_its_tables_is_rejected() {
     write_table(&store, Family::Slot, 0..10, Some(0));
     let folder = store.families[Family::Slot as usize].path().to_path_buf();
     drop(store);
-    assert_eq!(manifest::damage(dir.path()).unwrap(), None);
+    check_files(dir.path()).unwrap();
 
-    let current = std::fs::read(folder.join("current")).unwrap();
+    let current = fs::read(folder.join("current")).unwrap();
     let number = u64::from_le_bytes(current[..8].try_into().unwrap());
     let path = folder.join(format!("v{number}"));
-    let mut bytes = std::fs::read(&path).unwrap();
+    let mut bytes = fs::read(&path).unwrap();
     let parts = sfa::Reader::new(&path).unwrap();
     let tables = parts.toc().section(b"tables").unwrap();
     // The level count stays, and every level gets a run count of zero.
     let at = usize::try_from(tables.pos()).unwrap();
     bytes[at + 1..at + 8].fill(0);
-    std::fs::write(&path, bytes).unwrap();
-    let damage = manifest::damage(dir.path()).unwrap().unwrap();
+    fs::write(&path, bytes).unwrap();
+    let damage = check_files(dir.path()).unwrap_err().to_string();
     assert!(damage.contains("checksum"), "{damage}");
 }

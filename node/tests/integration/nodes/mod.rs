@@ -2,7 +2,10 @@
 
 mod certs;
 mod changes;
+mod damage_sweep;
 mod exchange;
+mod files;
+mod healing;
 mod http_writes;
 mod membership;
 mod repair;

@@ -106,6 +106,11 @@ impl Running {
             .expect("a node does not panic")
     }
 
+    /// Whether the node has ended by itself.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.served.is_finished()
+    }
+
     /// Aborts the node's tasks, so writes that have not reached the store are lost. The process survives, so
     /// the engine's buffers are not lost. The store's own tests cover killing a process.
     pub(crate) async fn abort(self) {
@@ -348,6 +353,32 @@ impl Client {
         };
         let page = self.kv.scan(request).await?.into_inner();
         Ok(page.rows.into_iter().map(number).collect())
+    }
+
+    /// Compacts the node's store, which moves all records into tables.
+    pub(crate) async fn compact(&mut self) {
+        let mut request = v1::CompactRequest { start: true };
+        while self
+            .admin
+            .compact(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .running
+        {
+            request.start = false;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Writes the key `ballast` until the engine has begun a new journal, which it does after 64 MB. Each put is journaled twice, as a
+    /// row and as a log entry. The values compress well, so the tables stay small.
+    pub(crate) async fn fill_a_journal(&mut self) {
+        for _ in 0..38 {
+            self.put("ballast", &"x".repeat(1_000_000), Level::Eventual)
+                .await
+                .unwrap();
+        }
     }
 
     /// Retries a strong write until it succeeds. Nodes that just started may not have a quorum yet.

@@ -17,11 +17,12 @@ use hansa_proto::v1::{Level, TopologyRequest};
 use cluster::{KEPT, Nodes, rows};
 
 /// The formats and engines that have a fixture. Both engines store the same records.
-const STORED: [(u8, Engine); 4] = [
+const STORED: [(u8, Engine); 5] = [
     (1, Engine::Fjall),
     (1, Engine::Sled),
     (2, Engine::Fjall),
     (3, Engine::Fjall),
+    (4, Engine::Fjall),
 ];
 
 /// From format 2 on, the configuration has this keyspace, which the topology file lacks.
@@ -76,4 +77,9 @@ async fn data_with_a_continued_log_and_a_configuration_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_3_opens_whole() {
     opens_whole(STORED[3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_4_opens_whole() {
+    opens_whole(STORED[4]).await;
 }

@@ -1,9 +1,9 @@
-//! `hansa admin`: commands for outages, real or simulated.
+//! `hansa admin`: commands for outages, real or simulated, and for full disks.
 //!
 //! * `cut` and `heal` disconnect and reconnect a region of a running demo.
 //! * `evict-region` lets the cluster continue without a region that will be unreachable for a long time.
 //! * `readmit` waits until a node that lost its data can vote again.
-//! * `recover` is implemented in `recover.rs`.
+//! * `compact` and `recover` are implemented in `compact.rs` and `recover.rs`.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use hansa_client::Admin;
 use hansa_client::admin::{LinkDirection, LinkState, Standing, StatusReply};
 use serde_json::json;
 
+use super::compact::{self, CompactArgs};
 use super::recover::{self, RecoverArgs};
 use crate::connect::options::{ConnectionOptions, TimeoutOption};
 use crate::connect::{ask_all, ask_statuses, ask_until, endpoint};
@@ -53,6 +54,14 @@ Exits with code 1 if the node is not voting when the --wait time runs out.
 Example:
   hansa admin readmit eu-2 --endpoint http://eu-2:7101 --wait 10m")]
     Readmit(ReadmitArgs),
+    /// Return the disk space of deleted and overwritten data now
+    #[command(after_help = "\
+Compacts the store of each given endpoint. Nodes also compact by themselves, when they are nearly idle or their disk \
+is full. They serve requests meanwhile, but more slowly. Exits with code 1 if a node has not finished.
+
+Example:
+  hansa admin compact --endpoint http://eu-1:7101")]
+    Compact(CompactArgs),
     /// Salvage data for a new cluster after a majority of regions is permanently lost
     #[command(after_help = "\
 Without --unsafe, the command only reports which data may be lost. With --unsafe, it writes a backup of all reachable \
@@ -73,6 +82,7 @@ impl AdminCommand {
         match self {
             AdminCommand::EvictRegion(args) => Some(&mut args.reach),
             AdminCommand::Readmit(args) => Some(&mut args.reach),
+            AdminCommand::Compact(args) => Some(&mut args.reach),
             AdminCommand::Recover(args) => Some(&mut args.reach),
             AdminCommand::Cut(_) | AdminCommand::Heal(_) => None,
         }
@@ -131,6 +141,7 @@ pub(crate) async fn run(
         AdminCommand::Heal(args) => set(output, patience, LinkState::Healed, "healed", args).await,
         AdminCommand::EvictRegion(args) => evict(output, args).await,
         AdminCommand::Readmit(args) => readmit(output, &args).await,
+        AdminCommand::Compact(args) => compact::run(output, &args).await,
         AdminCommand::Recover(args) => recover::run(output, args).await,
     }
 }

@@ -27,8 +27,8 @@ the node immediately; no acknowledged write is lost.")]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Verify all records; if the store is damaged or truncated, move it into quarantine and restore this node's data
-    /// from its peers
+    /// Verify all records, set aside whatever is damaged or truncated, and restore that data from this node's peers; run
+    /// `hansa salvage` first if the node has the only replica of some data
     #[arg(long)]
     pub(crate) rebuild: bool,
     /// Stop when standard input closes; `hansa demo` uses this to ensure that no node outlives it

@@ -174,6 +174,8 @@ impl Edge {
         };
         let staleness = served.staleness.filter(|_| !page.more);
         page.seen.join(&asked.seen);
+        // Only a reply to a request for data checks the session against lost writes.
+        page.seen.set_loss_mark(asked.seen.loss_mark());
         if !page.seen.is_empty() {
             page.seen
                 .set_stage(page.seen.stage().max(page.cursor.times.stage()));

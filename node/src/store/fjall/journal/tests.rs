@@ -3,7 +3,11 @@ use fjall::{CompressionType, Database, KeyspaceCreateOptions};
 use hansa_consistency::port::{Family, Write};
 use tempfile::TempDir;
 
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::check::{JournalTail, SECTOR, tail, used};
 use super::*;
+use crate::store::Engine;
 use crate::store::{Options, open};
 
 /// A journal that the engine wrote, of batches with two values each, and where each batch begins.

@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Writes a file atomically: after a crash, it is either complete or absent.
-pub(super) fn write_text<T: Serialize>(
+pub(crate) fn write_text<T: Serialize>(
     dir: &Path,
     name: &str,
     format: u32,
@@ -44,14 +44,14 @@ fn part_of(dir: &Path, name: &str) -> PathBuf {
 }
 
 /// A shard's file that is being written.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     encoder: ShardEncoder<BufWriter<File>>,
     dir: PathBuf,
 }
 
 impl Writer {
     /// Creates the file of this name, or truncates it.
-    pub(super) fn create(dir: &Path, file: String, backup: u64) -> io::Result<Writer> {
+    pub(crate) fn create(dir: &Path, file: String, backup: u64) -> io::Result<Writer> {
         let out = BufWriter::new(File::create(part_of(dir, &file))?);
         Ok(Writer {
             encoder: ShardEncoder::new(out, file, backup)?,
@@ -59,12 +59,12 @@ impl Writer {
         })
     }
 
-    pub(super) fn add(&mut self, page: &ShardPage) -> io::Result<()> {
+    pub(crate) fn add(&mut self, page: &ShardPage) -> io::Result<()> {
         self.encoder.add(page)
     }
 
     /// Completes the file, makes it durable and renames it to its final name.
-    pub(super) fn finish(self) -> io::Result<Note> {
+    pub(crate) fn finish(self) -> io::Result<Note> {
         let (out, note) = self.encoder.finish()?;
         let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
         file.sync_all()?;

@@ -85,7 +85,11 @@ fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Fai
             "the backup does not contain keyspace `{unknown}`; nothing was restored"
         )));
     }
-    if plan.cluster_id == *id && !cluster.is(id, &plan.nodes) {
+    let is_salvaged_here = cluster
+        .statuses
+        .iter()
+        .any(|it| plan.incarnations.contains(&it.incarnation));
+    if plan.cluster_id == *id && !cluster.is(id, &plan.nodes) && !is_salvaged_here {
         return Err(Failure::local(format!(
             "cluster `{id}` has the same cluster ID as the backup, but none of the original nodes \
              responds with its original data; nothing was restored. If this is the original \

@@ -139,7 +139,7 @@ const ALERTS: [Alert; 28] = [
         expression: "hansa_store_damaged > 0",
         minutes: 1,
         severity: Severity::Warning,
-        summary: "The store of {{ $labels.node }} is damaged and needs a rebuild",
+        summary: "The store of {{ $labels.node }} is damaged and has not healed itself",
     },
     Alert {
         name: "HansaMoveWaits",

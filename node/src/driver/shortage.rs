@@ -1,0 +1,69 @@
+//! Decides what a node still accepts while its free disk space is below the reserve.
+//!
+//! | Free space | Rejected or dropped |
+//! | --- | --- |
+//! | Below the reserve | Client writes that can add data |
+//! | Below three quarters of it | Also messages from peers that bring data |
+//! | Below half of it | Every write (see *Disk failures* in `driver.rs`) |
+//!
+//! The node therefore keeps voting, and can still delete rows and purge keyspaces.
+
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::message::Message;
+use hansa_consistency::request::{Command, Reason, Refusal};
+
+/// The free disk space and the reserve in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
+pub(super) type Shortage = (u64, u64);
+
+/// Whether a command can add more than a few bytes.
+pub(super) fn adds_data(command: &Command) -> bool {
+    match command {
+        _ if command.shard().keyspace == KeyspaceId::SYSTEM => false,
+        Command::Get(_) | Command::Scan(_) | Command::Delete(_) | Command::RemoveElement(_) => {
+            false
+        }
+        Command::Replace(.., value) | Command::CompareAndSet(.., value) => value.is_some(),
+        Command::Atomic(_, changes) => changes.iter().any(adds_data),
+        _ => true,
+    }
+}
+
+/// Whether a message can bring data. The core tolerates its loss, and fetches the data again later.
+pub(super) fn brings_data(message: &Message) -> bool {
+    match message {
+        Message::Relayed(envelope) => brings_data(&envelope.message),
+        Message::Forward { request, .. } => adds_data(&request.command),
+        Message::Append(_)
+        | Message::Entries { .. }
+        | Message::Snapshot(_)
+        | Message::Repair(_)
+        | Message::Transfer(_)
+        | Message::Accept { .. }
+        | Message::Delegate(_)
+        | Message::Delegated(_)
+        | Message::Combine { .. } => true,
+        _ => false,
+    }
+}
+
+/// Whether the messages that bring data are dropped.
+pub(super) fn is_severe((free, reserve): Shortage) -> bool {
+    free < reserve / 4 * 3
+}
+
+/// States the shortage, as a continuation of "the disk is full".
+pub(super) fn figures((free, reserve): Shortage) -> String {
+    format!(
+        " ({} MiB are free, and writes need {} MiB)",
+        free >> 20,
+        reserve.div_ceil(1 << 20)
+    )
+}
+
+pub(super) fn refusal(shortage: Shortage) -> Refusal {
+    let message = format!(
+        "this node's disk is full{}; try another node, or free space by deleting rows or purging a keyspace",
+        figures(shortage)
+    );
+    Refusal::not_applied(Reason::StoreFailed, message)
+}

@@ -1,0 +1,281 @@
+//! Reads the intact rows of a stopped node whose store may be damaged, as the pages of a backup. `hansa salvage` uses this module.
+//!
+//! The store is read without its engine, and no file of it is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hansa_backup::format::Keyspace;
+use hansa_backup::page::PageBuilder;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::configuration::{Moves, Placement};
+use hansa_consistency::key::{KeyspaceId, NodeId, Row, ShardId};
+use hansa_consistency::layout;
+use hansa_consistency::port::Family;
+use hansa_consistency::record::Record;
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::value::State;
+use hansa_proto::v1::{KeyspaceInfo, ShardPage};
+
+pub use crate::open::heal::report::LostKeys;
+
+use crate::configuration::startup_names;
+use crate::identity::Identity;
+use crate::open::heal::remedy::{all_shards, own_shards};
+use crate::open::lock;
+use crate::settings::{Names, ServerSettings, value_type_name};
+use crate::store::Engine;
+use crate::store::keyring::Keyring;
+use crate::store::salvage::SalvageReader;
+
+/// The store of a stopped node. Its data directory is locked until this is dropped.
+pub struct Source {
+    _lock: File,
+    store: PathBuf,
+    keys: Option<Arc<Keyring>>,
+    names: Arc<Names>,
+    node: NodeId,
+    incarnation: Option<u32>,
+}
+
+/// What [`Source::read`] has found.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The number of intact rows, including deleted rows.
+    pub rows: u64,
+    /// The ranges in which rows may be missing or outdated.
+    pub lost: Vec<LostKeys>,
+    /// Describes the damage that may have affected any row.
+    pub problems: Vec<String>,
+    /// The number of shards of the saved keyspaces that only other nodes hold.
+    pub shards_elsewhere: usize,
+    /// The incarnations of this node and of the writers of its logs. A restore recognizes the original cluster by them.
+    pub incarnations: BTreeSet<u32>,
+}
+
+/// Receives the pages of each shard in order. A shard ends with a page marked `last`.
+pub type Pages<'a> = dyn FnMut(ShardPage) -> Result<(), String> + 'a;
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+impl Source {
+    /// Opens the node's store, or the store that the node has set aside in the directory `from`.
+    ///
+    /// # Errors
+    /// A message that says what is wrong and what to do.
+    pub fn open(settings: &ServerSettings, from: Option<&Path>) -> Result<Source, String> {
+        let (dir, name) = (&settings.node.data_dir, &settings.node.node);
+        if settings.node.engine != Engine::Fjall {
+            return Err(format!(
+                "only a store of the engine fjall can be salvaged, but `engine` is {}",
+                settings.node.engine
+            ));
+        }
+        let store = from
+            .map_or_else(
+                || dir.clone(),
+                |it| {
+                    if it.exists() {
+                        it.to_owned()
+                    } else {
+                        dir.join(it)
+                    }
+                },
+            )
+            .join("store");
+        if !store.join("current").is_dir() {
+            return Err(format!(
+                "there is no store in {}; check the data directory and --from",
+                store.display()
+            ));
+        }
+        let _lock = lock(dir)
+            .map_err(|error| format!("{error} (the node must be stopped for a salvage)"))?;
+        let names = startup_names(settings).map_err(text)?;
+        let node = names
+            .node(name)
+            .ok_or_else(|| format!("the topology has no node {name}"))?;
+        // The identity file may be damaged too.
+        let identity = Identity::read(&dir.join("identity")).ok().flatten();
+        if let Some(identity) = &identity {
+            identity
+                .check(dir, names.cluster_id(), name)
+                .map_err(text)?;
+            identity
+                .clone()
+                .take_layout(dir, names.layout())
+                .map_err(text)?;
+        }
+        let keys = settings
+            .node
+            .keys
+            .as_ref()
+            .map(|it| Keyring::open(dir, it, names.keyspaces().len()));
+        Ok(Source {
+            _lock,
+            store,
+            keys: keys.transpose().map_err(text)?,
+            incarnation: identity.map(|it| it.incarnation),
+            names,
+            node,
+        })
+    }
+
+    /// The ID of the node's cluster.
+    pub fn cluster_id(&self) -> &str {
+        self.names.cluster_id()
+    }
+
+    /// The shards that the node holds, except those with the keys of data subjects, which no backup may contain.
+    fn held(&self) -> BTreeSet<ShardId> {
+        let (names, none) = (&self.names, Moves::default());
+        let is_held = |shard: &ShardId| {
+            let placement = Placement::of(names.topology(), names.moves().unwrap_or(&none), *shard);
+            placement.readers().contains(self.node)
+                && shard.keyspace != KeyspaceId::SYSTEM
+                && !names.holds_keys(shard.keyspace)
+        };
+        all_shards(names).into_iter().filter(is_held).collect()
+    }
+
+    fn saved(&self) -> Vec<(KeyspaceId, Keyspace)> {
+        let (names, held) = (&self.names, self.held());
+        let name_of =
+            |id: Option<KeyspaceId>| id.map_or("", |it| names.keyspace_name(it)).to_owned();
+        let wanted = names
+            .named_keyspaces()
+            .filter(|(id, _)| held.iter().any(|it| it.keyspace == *id));
+        let described = wanted.filter_map(|(id, keyspace)| {
+            let policy = names.topology().keyspace(id)?;
+            let info = KeyspaceInfo {
+                name: keyspace.name.clone(),
+                r#type: value_type_name(policy.value_type).to_owned(),
+                restricted: keyspace.restricted,
+                part_of: name_of(keyspace.part_of),
+                encrypted_by: name_of(keyspace.encrypted_by),
+                regions: names.listed_holders(id),
+                shards: policy.shards.into(),
+                ..KeyspaceInfo::default()
+            };
+            Some((id, Keyspace::of(&info)))
+        });
+        described.collect()
+    }
+
+    /// The keyspaces of which the node holds a shard.
+    pub fn keyspaces(&self) -> Vec<Keyspace> {
+        self.saved().into_iter().map(|it| it.1).collect()
+    }
+
+    /// Reads all shards of [`Source::keyspaces`]. A shard that the node does not hold is empty.
+    ///
+    /// # Errors
+    /// An error of `pages`, or the operating system does not let the files be read.
+    pub fn read(&self, pages: &mut Pages<'_>) -> Result<Salvaged, String> {
+        let (held, own) = (self.held(), own_shards(self.node, &self.names));
+        let mut reader = Rows {
+            records: SalvageReader::open(&self.store, self.keys.as_deref()).map_err(text)?,
+            ahead: BTreeMap::new(),
+        };
+        let (mut rows, mut shards_elsewhere, cluster) = (0, 0, self.names.cluster());
+        for (id, keyspace) in self.saved() {
+            for index in 0..keyspace.shards as u16 {
+                let (shard, mut page) = (
+                    ShardId {
+                        keyspace: id,
+                        index,
+                    },
+                    PageBuilder::new(cluster),
+                );
+                shards_elsewhere += usize::from(!held.contains(&shard));
+                // The only voter's accepted values are chosen, although its rows may not show them yet.
+                let families = [(Family::Data, &held), (Family::Slot, &own)];
+                for (family, _) in families.into_iter().filter(|it| it.1.contains(&shard)) {
+                    while let Some((row, state)) = reader.next(family, shard)? {
+                        if page.is_full() {
+                            pages(
+                                std::mem::replace(&mut page, PageBuilder::new(cluster)).finish(),
+                            )?;
+                        }
+                        if let Some(parts) = row.parts().filter(|_| !row.is_internal()) {
+                            page.put(&parts, &state);
+                            rows += u64::from(family == Family::Data);
+                        }
+                    }
+                }
+                pages(ShardPage {
+                    last: true,
+                    ..page.finish()
+                })?;
+            }
+        }
+        let mut incarnations: BTreeSet<u32> = self.incarnation.into_iter().collect();
+        while let Some((key, _)) = reader.records.next(Family::Meta).map_err(text)? {
+            incarnations.extend(layout::log_states_of(&key).map(|(_, origin)| origin.incarnation));
+        }
+        let losses = reader.records.finish().map_err(text)?;
+        let mut problems = losses.problems;
+        if losses.ranges.iter().any(|it| {
+            it.family == Some(Family::Slot) && own.iter().any(|shard| it.overlaps(*shard))
+        }) {
+            problems.push("votes are damaged, so the last strong writes before the node stopped may be missing".to_owned());
+        }
+        Ok(Salvaged {
+            rows,
+            lost: LostKeys::of(losses.ranges.iter(), held.iter(), &self.names),
+            problems,
+            shards_elsewhere,
+            incarnations,
+        })
+    }
+}
+
+/// Decodes the records of one shard after another.
+struct Rows<'a> {
+    records: SalvageReader<'a>,
+    /// For each family, a record that was read but belongs to a later shard.
+    ahead: BTreeMap<Family, (Bytes, Bytes)>,
+}
+
+impl Rows<'_> {
+    /// The next row of a shard with its state, or with its accepted value if the family is `Slot`.
+    fn next(&mut self, family: Family, shard: ShardId) -> Result<Option<(Row, State)>, String> {
+        loop {
+            let record = match self.ahead.remove(&family) {
+                Some(record) => Some(record),
+                None => self.records.next(family).map_err(text)?,
+            };
+            let Some((key, value)) = record else {
+                return Ok(None);
+            };
+            if !key.starts_with(&shard.prefix()) {
+                if key[..] > shard.prefix()[..] {
+                    self.ahead.insert(family, (key, value));
+                    return Ok(None);
+                }
+                continue;
+            }
+            let decoded = match (family, layout::slot_row(&key)) {
+                (Family::Data, _) => Row::from_bytes(key.clone())
+                    .zip(Record::from_record(&value).ok().map(|it| Some(it.state))),
+                (_, Some((_, part))) if part != layout::ACCEPTED => continue,
+                (_, slot) => slot.map(|it| it.0).zip(
+                    Accepted::from_slot_record(&value)
+                        .ok()
+                        .map(|it| it.value.state.clone()),
+                ),
+            };
+            match decoded {
+                Some((row, Some(state))) => return Ok(Some((row, state))),
+                Some((_, None)) => {}
+                None => self.records.reject(family, key),
+            }
+        }
+    }
+}

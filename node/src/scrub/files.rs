@@ -1,0 +1,191 @@
+//! The scrub's check of the engine's files.
+//!
+//! The check runs slowly at the start of each pass. It runs at full speed after a read or a compaction has failed, because the node may
+//! be unable to serve until it has healed.
+
+use std::ops::ControlFlow;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use super::{PAUSE_PER_READ, WATCH_INTERVAL, Worker, pause_after};
+use crate::open::heal::remedy::{Remedy, keyspaces_of, own_shards};
+use crate::open::heal::report;
+use crate::store::damage::{self, DamagedTable};
+
+/// The slow check takes the period of a pass divided by this number.
+const PERIOD_DIVISOR: u32 = 10;
+
+/// Damaged tables that the node can replace without its operator.
+#[derive(Clone, Debug)]
+pub(crate) struct Healable {
+    pub(crate) tables: Vec<DamagedTable>,
+    /// Whether the node then has to recover shards from its peers.
+    pub(crate) needs_peers: bool,
+}
+
+pub(super) struct FileChecks {
+    /// Whether the last check found damage.
+    pub(super) has_damage: bool,
+    /// Whether something has failed since the last check.
+    is_due: bool,
+    /// Failures that persist cause no further check before this time.
+    rests_until: Instant,
+    was_poisoned: bool,
+    /// Whether the last listing showed directories of damaged files.
+    has_healed: bool,
+}
+
+impl FileChecks {
+    pub(super) fn new(is_due: bool) -> FileChecks {
+        FileChecks {
+            has_damage: false,
+            is_due,
+            rests_until: Instant::now(),
+            was_poisoned: false,
+            has_healed: false,
+        }
+    }
+}
+
+impl Worker {
+    /// Checks the files if a failure calls for it. Breaks when the node stops.
+    pub(super) fn watch_files(&mut self) -> ControlFlow<()> {
+        if self.files.has_healed {
+            self.report_healed();
+        }
+        match self.is_check_due() {
+            true => self.check_files(false),
+            false => ControlFlow::Continue(()),
+        }
+    }
+
+    fn is_check_due(&mut self) -> bool {
+        let (files, now) = (&mut self.files, Instant::now());
+        if let Some(store) = self
+            .parts
+            .store
+            .upgrade()
+            .filter(|_| files.rests_until <= now)
+        {
+            // A compaction that meets a damaged block poisons the store.
+            let is_poisoned = store.is_poisoned();
+            files.is_due |= store.take_suspicion() || (is_poisoned && !files.was_poisoned);
+            files.was_poisoned = is_poisoned;
+        }
+        files.is_due
+    }
+
+    /// Verifies all tables, and reports any damage. Breaks when the node stops.
+    pub(super) fn check_files(&mut self, is_paced: bool) -> ControlFlow<()> {
+        let Some((engine, total_bytes)) = self
+            .parts
+            .store
+            .upgrade()
+            .map(|it| (it.engine(), it.table_bytes()))
+        else {
+            return ControlFlow::Break(());
+        };
+        let is_paced = is_paced && !self.files.is_due;
+        let (path, period) = (
+            self.parts.dir.join("store"),
+            self.parts.period / PERIOD_DIVISOR,
+        );
+        let (began, mut read_at, mut is_stopped) = (Instant::now(), Instant::now(), false);
+        self.files.is_due = false;
+        let mut pace = |bytes| {
+            let pause = match is_paced && bytes > 0 {
+                true => pause_after(bytes, read_at.elapsed(), total_bytes, period),
+                false => Duration::ZERO,
+            };
+            is_stopped = self.stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout);
+            read_at = Instant::now();
+            match is_stopped || (is_paced && self.is_check_due()) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        match damage::find(engine, &path, &mut pace) {
+            Ok(None) if is_stopped => return ControlFlow::Break(()),
+            Ok(None) => return self.check_files(false),
+            Ok(Some(tables)) => self.report_tables(tables),
+            Err(error) if error.condemns() => {
+                self.files.has_damage = true;
+                self.report_unhealable(&error.to_string());
+            }
+            Err(error) => tracing::warn!(%error, "the scrub cannot read the store's files"),
+        }
+        if !is_paced {
+            self.files.rests_until =
+                Instant::now() + WATCH_INTERVAL.max(began.elapsed() * PAUSE_PER_READ);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn report_tables(&mut self, tables: Vec<DamagedTable>) {
+        let had_damage = std::mem::replace(&mut self.files.has_damage, !tables.is_empty());
+        if tables.is_empty() {
+            // A compaction may have dropped the table.
+            if had_damage {
+                self.parts.metrics.verification.set_damage(None);
+                self.parts.healable.send_replace(None);
+            }
+            return;
+        }
+        let names = self.parts.names.get();
+        let remedy = Remedy::of(&tables, self.parts.node, &names);
+        let what = remedy.describe(&tables, &names);
+        let is_automatic = remedy.is_automatic() && tables.iter().all(|it| it.path.exists());
+        match remedy.is_automatic() && !is_automatic {
+            true => self.report_unhealable(&what),
+            false => self.report(&what, remedy.advice()),
+        }
+        let needs_peers = remedy.needs_peers();
+        self.parts
+            .healable
+            .send_replace(is_automatic.then_some(Healable {
+                tables,
+                needs_peers,
+            }));
+    }
+
+    /// Reports damage that the node cannot limit to some of its shards.
+    pub(super) fn report_unhealable(&mut self, what: &str) {
+        let names = self.parts.names.get();
+        let own = own_shards(self.parts.node, &names);
+        let advice = match own.is_empty() {
+            true => {
+                "check the disk, then start the node once with `hansa serve --rebuild`".to_owned()
+            }
+            false => format!(
+                "this node has the only voting replica of data in {}; stop the node, save its readable rows with `hansa salvage`, \
+                 and restore them as a backup",
+                keyspaces_of(&own, &names)
+            ),
+        };
+        self.report(what, &advice);
+    }
+
+    fn report(&mut self, what: &str, advice: &str) {
+        self.has_damage = true;
+        self.mark_if_damaged();
+        let (metrics, damage) = (
+            &self.parts.metrics.verification,
+            Some(format!("{what}; {advice}")),
+        );
+        if metrics.damage() != damage {
+            tracing::error!(
+                what,
+                advice,
+                "the scrub found damage that repair cannot fix"
+            );
+            metrics.set_damage(damage);
+        }
+    }
+
+    /// Publishes the directories of damaged files, which stay until the operator deletes them.
+    pub(super) fn report_healed(&mut self) {
+        let directories = report::directories(&self.parts.dir);
+        self.files.has_healed = !directories.is_empty();
+        self.parts.metrics.verification.set_healed(&directories);
+    }
+}

@@ -1,0 +1,78 @@
+//! Finds the damaged tables of a store, and replaces each with a table of its intact records.
+//!
+//! A disk damages blocks of files, not single records. A lost block takes an unknown number of records with it, and uncovers the older
+//! versions of their keys in other tables. The caller must therefore discard or distrust every [`LostRange`] before it serves a store
+//! whose tables were replaced (`open/heal.rs`). Only the engine `fjall` supports this.
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use hansa_consistency::key::ShardId;
+use hansa_consistency::port::Family;
+
+use super::directory::{db_of, lock};
+use super::{Engine, StoreError, fjall};
+
+/// Receives the number of bytes of each piece that was read, and can pause or end the search. After damage was found, it
+/// receives 0, so that the search ends soon.
+pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
+
+/// Keys whose newest records may be lost. Both bounds are inclusive, and `None` is unbounded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LostRange {
+    /// `None` for the engine's own records.
+    pub(crate) family: Option<Family>,
+    pub(crate) from: Option<Bytes>,
+    pub(crate) to: Option<Bytes>,
+}
+
+impl LostRange {
+    /// Whether the range overlaps a shard, in a family whose keys begin with their shard.
+    pub(crate) fn overlaps(&self, shard: ShardId) -> bool {
+        let prefix = shard.prefix();
+        let starts_in_time = |from: &Bytes| from[..from.len().min(prefix.len())] <= prefix[..];
+        self.from.as_ref().is_none_or(starts_in_time)
+            && self.to.as_ref().is_none_or(|to| prefix[..] <= to[..])
+    }
+}
+
+/// A table whose file is missing or differs from what was written.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct DamagedTable {
+    pub(crate) path: PathBuf,
+    /// Empty if all records are intact.
+    pub(crate) lost: Vec<LostRange>,
+    pub(super) family: Option<Family>,
+    pub(super) id: u64,
+    /// Whether the file is an intact table, but not the one that belongs here.
+    pub(crate) is_foreign: bool,
+}
+
+/// Verifies every byte of the tables of the store in `dir`, which may be open. Returns `None` if `pace` breaks.
+///
+/// # Errors
+/// An error that [`StoreError::condemns`] the store if its list of tables is damaged.
+pub(crate) fn find(
+    engine: Engine,
+    dir: &Path,
+    pace: &mut Pace<'_>,
+) -> Result<Option<Vec<DamagedTable>>, StoreError> {
+    match engine {
+        Engine::Fjall => fjall::damage::find(&db_of(dir), pace),
+        Engine::Sled | Engine::Memory => Ok(Some(Vec::new())),
+    }
+}
+
+/// The number of bytes that [`find`] reads in the closed store in `dir`.
+pub(crate) fn table_bytes(dir: &Path) -> u64 {
+    fjall::damage::table_bytes(&db_of(dir))
+}
+
+/// Replaces these tables of the closed store in `dir`, and keeps their files in `aside`. Can be repeated after a crash.
+pub(crate) fn replace(dir: &Path, tables: &[DamagedTable], aside: &Path) -> Result<(), StoreError> {
+    let (_lock, db) = (lock(dir)?, db_of(dir));
+    tables
+        .iter()
+        .try_for_each(|it| fjall::damage::replace(&db, it, aside))
+}

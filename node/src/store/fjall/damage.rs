@@ -1,0 +1,172 @@
+//! Finds the damaged tables of a `fjall` database, and replaces each with a table of its intact records.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use hansa_consistency::port::Family;
+use lsm_tree::table::Writer;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::manifest::{ListedTable, Manifest, tree_number, trees};
+use super::table::{TableReader, unless_damaged};
+use super::{failure, markers};
+use crate::store::StoreError;
+use crate::store::damage::{DamagedTable, LostRange, Pace};
+use crate::store::directory::{make_durable, sync_names};
+
+/// A file is hashed in pieces of this many bytes.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// How often a manifest is read before a failure counts as damage. An open database may replace its manifest between two reads.
+const MANIFEST_READS: usize = 3;
+
+fn read_manifest(db: &Path, family: Option<Family>) -> Result<Manifest, StoreError> {
+    let mut earlier = (1..MANIFEST_READS).map(|_| Manifest::read(db, family));
+    earlier
+        .find(Result::is_ok)
+        .unwrap_or_else(|| Manifest::read(db, family))
+}
+
+/// Compares every table with the checksum in its manifest. The database may be open. Returns `None` if `pace` breaks.
+pub(in crate::store) fn find(
+    db: &Path,
+    pace: &mut Pace<'_>,
+) -> Result<Option<Vec<DamagedTable>>, StoreError> {
+    let mut damaged = Vec::new();
+    for family in trees() {
+        let manifest = read_manifest(db, family)?;
+        for table in manifest.tables() {
+            let path = manifest.table_path(table.id);
+            let mut pace = |bytes| pace(if damaged.is_empty() { bytes } else { 0 });
+            let ControlFlow::Continue(checksum) = checksum_of(&path, &mut pace)? else {
+                return Ok(None);
+            };
+            if checksum == Some(table.checksum) {
+                continue;
+            }
+            let found = locate(path, family, table.id)?;
+            // A compaction may have replaced the table and deleted its file.
+            if read_manifest(db, family)?.tables().any(|it| it == table) {
+                damaged.push(found);
+            }
+        }
+    }
+    Ok(Some(damaged))
+}
+
+/// The total size of the tables that can be found.
+pub(in crate::store) fn table_bytes(db: &Path) -> u64 {
+    let size = |manifest: Manifest| -> u64 {
+        let files = manifest
+            .tables()
+            .filter_map(|it| fs::metadata(manifest.table_path(it.id)).ok());
+        files.map(|it| it.len()).sum()
+    };
+    trees()
+        .filter_map(|it| Manifest::read(db, it).ok())
+        .map(size)
+        .sum()
+}
+
+/// The checksum of a file, or `None` if the file is missing or the disk cannot read it.
+pub(super) fn checksum_of(
+    path: &Path,
+    pace: &mut Pace<'_>,
+) -> Result<ControlFlow<(), Option<u128>>, StoreError> {
+    let Some(mut file) = unless_damaged(File::open(path))? else {
+        return Ok(ControlFlow::Continue(None));
+    };
+    let (mut hash, mut piece) = (Xxh3::new(), vec![0; PIECE_BYTES]);
+    loop {
+        match unless_damaged(file.read(&mut piece))? {
+            None => return Ok(ControlFlow::Continue(None)),
+            Some(0) => return Ok(ControlFlow::Continue(Some(hash.digest128()))),
+            Some(len) if pace(len as u64).is_continue() => hash.update(&piece[..len]),
+            Some(_) => return Ok(ControlFlow::Break(())),
+        }
+    }
+}
+
+/// Determines what a table with a wrong checksum has lost.
+fn locate(path: PathBuf, family: Option<Family>, id: u64) -> Result<DamagedTable, StoreError> {
+    let mut reader = TableReader::open(&path)?;
+    while reader.next_record()?.is_some() {}
+    // If every block is valid, the file is another table, and none of its records belongs here.
+    let is_foreign = reader.lost.is_empty() && !reader.has_other_damage;
+    let bounds = if is_foreign {
+        vec![(None, None)]
+    } else {
+        reader.lost
+    };
+    let lost = bounds
+        .into_iter()
+        .map(|(from, to)| LostRange { family, from, to });
+    Ok(DamagedTable {
+        lost: lost.collect(),
+        path,
+        family,
+        id,
+        is_foreign,
+    })
+}
+
+/// Replaces a damaged table of a closed database, and keeps the old file in the directory `aside`.
+pub(in crate::store) fn replace(
+    db: &Path,
+    table: &DamagedTable,
+    aside: &Path,
+) -> Result<(), StoreError> {
+    let manifest = Manifest::read(db, table.family)?;
+    let Some(old) = manifest.tables().find(|it| it.id == table.id) else {
+        return Ok(());
+    };
+    let setting_aside = StoreError::io("setting a damaged table aside");
+    let name = format!("table-{}-{}", tree_number(table.family), table.id);
+    keep(&table.path, aside, &name).map_err(setting_aside)?;
+    let id = manifest.tables().map(|it| it.id).fold(0, u64::max) + 1;
+    let checksum = match table.is_foreign {
+        true => None,
+        false => copy_records(&table.path, manifest.table_path(id), id)?,
+    };
+    let replacing = || StoreError::io("replacing a damaged table");
+    if !table.lost.is_empty() {
+        markers::request_restart(db).map_err(replacing())?;
+    }
+    let new = checksum.map(|checksum| ListedTable {
+        id,
+        checksum,
+        ..old
+    });
+    manifest.replace(table.id, new).map_err(replacing())
+}
+
+/// Gives a file a second name, so that it survives the removal of its first name. Copies it if the file system has no links.
+fn keep(path: &Path, aside: &Path, name: &str) -> std::io::Result<()> {
+    make_durable(aside)?;
+    let kept = aside.join(name);
+    if path.try_exists()? && !kept.try_exists()? && fs::hard_link(path, &kept).is_err() {
+        fs::copy(path, &kept)?;
+        File::open(&kept)?.sync_all()?;
+    }
+    sync_names(aside)
+}
+
+/// Writes the intact records of a table into a new, durable table. Returns its checksum, or `None` if no record is intact.
+fn copy_records(from: &Path, to: PathBuf, id: u64) -> Result<Option<u128>, StoreError> {
+    let failed = |error: lsm_tree::Error| failure("writing a table", error.into());
+    // No manifest lists this ID, so the file can only be left over from a crash.
+    let _ = fs::remove_file(&to);
+    let writer = Writer::new(to, id, 0).map_err(failed)?;
+    let mut writer = writer.use_partitioned_index().use_partitioned_filter();
+    let mut reader = TableReader::open(from)?;
+    while let Some(record) = reader.next_record()? {
+        writer.write(record).map_err(failed)?;
+    }
+    let written = writer.finish().map_err(failed)?;
+    Ok(written.map(|(_, checksum)| checksum.into_u128()))
+}
+
+#[cfg(test)]
+mod tests;

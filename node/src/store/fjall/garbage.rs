@@ -1,0 +1,124 @@
+//! Estimates the disk space that a compaction would return.
+//!
+//! A deletion or a small write can replace a large value, so the bytes written say little about that space. The store therefore
+//! samples the keys that it writes, and later looks up the size of the values that they replaced. It also measures the forgotten ranges
+//! while it is idle. Neither happens on the commit thread.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use fjall::AbstractTree as _;
+use hansa_consistency::port::Family;
+use lsm_tree::table::filter::standard_bloom::Builder;
+
+use super::{FjallStore, read_failure};
+use crate::lock::lock;
+use crate::store::StoreError;
+
+/// The most keys that are looked up in one housekeeping.
+const SAMPLES_MAX: usize = 64;
+
+/// The most bytes of forgotten records that are read in one housekeeping.
+const MEASURED_BYTES_MAX: u64 = 32 << 20;
+
+/// With more writes than this since the last housekeeping, the store is not idle.
+const IDLE_WRITES_MAX: u64 = 256;
+
+struct Sample {
+    family: Family,
+    key: Vec<u8>,
+    /// The size of the new value.
+    bytes: usize,
+    /// The replaced value has a lower sequence number.
+    seqno: u64,
+}
+
+/// Every `2^halvings`-th write since the last housekeeping.
+#[derive(Default)]
+pub(super) struct Samples {
+    writes: u64,
+    halvings: u32,
+    taken: Vec<Sample>,
+}
+
+impl Samples {
+    pub(super) fn offer(&mut self, family: Family, key: &[u8], bytes: usize, seqno: u64) {
+        self.writes += 1;
+        // Not every nth write, because batches repeat the same families in the same order.
+        let random = self.writes.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        if random.leading_zeros() < self.halvings {
+            return;
+        }
+        let key = key.to_vec();
+        self.taken.push(Sample {
+            family,
+            key,
+            bytes,
+            seqno,
+        });
+        if self.taken.len() > SAMPLES_MAX {
+            self.taken.retain(|_| rand::random());
+            self.halvings += 1;
+        }
+    }
+}
+
+/// For the start of each forgotten range of the logs, the key up to which its records are counted.
+pub(super) type Measured = BTreeMap<Bytes, Bytes>;
+
+impl FjallStore {
+    /// Adds the records that have become garbage since the last call to the estimate.
+    pub(super) fn estimate_garbage(&self) -> Result<(), StoreError> {
+        let samples = std::mem::take(&mut *lock(&self.samples));
+        for sample in &samples.taken {
+            let freed = self.replaced_bytes(sample)?.saturating_sub(sample.bytes) as u64;
+            self.garbage_bytes
+                .fetch_add(freed << samples.halvings, Ordering::Relaxed);
+        }
+        match samples.writes <= IDLE_WRITES_MAX {
+            true => self.measure_forgotten(),
+            false => Ok(()),
+        }
+    }
+
+    /// The size of the newest value in a table that the sampled write has replaced.
+    fn replaced_bytes(&self, sample: &Sample) -> Result<usize, StoreError> {
+        let version = self.families[sample.family as usize].tree.current_version();
+        let (key, hash) = (&sample.key[..], Builder::get_hash(&sample.key));
+        for table in version.iter_tables() {
+            if table.metadata.key_range.contains_key(key) {
+                let found = table.get(key, sample.seqno, hash);
+                if let Some(found) = found.map_err(|it| read_failure(sample.family, it.into()))? {
+                    return Ok(found.value.len());
+                }
+            }
+        }
+        Ok(0)
+    }
+
+    fn measure_forgotten(&self) -> Result<(), StoreError> {
+        let (mut measured, mut bytes) = (lock(&self.measured), 0);
+        for (start, end) in self.forgotten[Family::Log as usize].ranges() {
+            let from = measured.entry(start.clone()).or_insert(start);
+            if *from >= end {
+                continue;
+            }
+            let records = self.families[Family::Log as usize].range(from.to_vec()..end.to_vec());
+            *from = end;
+            for record in records {
+                let (key, value) = record
+                    .into_inner()
+                    .map_err(|it| read_failure(Family::Log, it))?;
+                self.garbage_bytes
+                    .fetch_add(value.len() as u64, Ordering::Relaxed);
+                bytes += (key.len() + value.len()) as u64;
+                if bytes >= MEASURED_BYTES_MAX {
+                    *from = [&key[..], &[0]].concat().into();
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Reads the intact records of a store that cannot be opened, without changing it. Only the engine `fjall` supports this.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use hansa_consistency::port::Family;
+
+use super::damage::LostRange;
+use super::directory::db_of;
+use super::fjall::salvage::Records;
+use super::keyring::Keyring;
+use super::{StoreError, record};
+
+/// Reads the records of each family in the order of their keys.
+pub(crate) struct SalvageReader<'a> {
+    families: [Records; Family::ALL.len()],
+    keys: Option<&'a Keyring>,
+    /// The keys of the records that failed their own checksum.
+    damaged: Vec<LostRange>,
+}
+
+/// The damage of a store.
+pub(crate) struct Losses {
+    pub(crate) ranges: Vec<LostRange>,
+    /// Describes the damage that may have cost any record.
+    pub(crate) problems: Vec<String>,
+}
+
+impl<'a> SalvageReader<'a> {
+    /// Opens the closed store in `dir`. Holds the contents of its journals in memory.
+    pub(crate) fn open(dir: &Path, keys: Option<&'a Keyring>) -> Result<Self, StoreError> {
+        let db = db_of(dir);
+        let [meta, data, slot, log, ledger] = Family::ALL.map(|it| Records::open(&db, it));
+        Ok(SalvageReader {
+            families: [meta?, data?, slot?, log?, ledger?],
+            keys,
+            damaged: Vec::new(),
+        })
+    }
+
+    /// The key and the value of a family's next intact record.
+    pub(crate) fn next(&mut self, family: Family) -> Result<Option<(Bytes, Bytes)>, StoreError> {
+        while let Some((key, stored)) = self.families[family as usize].next_record()? {
+            match record::unwrap(self.keys, family, &key, stored) {
+                Ok(value) => return Ok(Some((key, value))),
+                Err(StoreError::Damaged(_)) => self.reject(family, key),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts a record as lost.
+    pub(crate) fn reject(&mut self, family: Family, key: Bytes) {
+        self.damaged.push(LostRange {
+            family: Some(family),
+            from: Some(key.clone()),
+            to: Some(key),
+        });
+    }
+
+    /// Reads the remaining records, and returns all damage.
+    pub(crate) fn finish(mut self) -> Result<Losses, StoreError> {
+        for records in &mut self.families {
+            while records.next_record()?.is_some() {}
+        }
+        let blocks = self.families.iter().flat_map(Records::lost);
+        Ok(Losses {
+            ranges: blocks.chain(self.damaged).collect(),
+            problems: Records::problems(&self.families),
+        })
+    }
+}
