@@ -113,6 +113,8 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Whether nodes start in join mode.
     joins: bool,
+    /// Whether [`Data::FlipBit`] stands for any damage to one file.
+    pub(crate) has_file_faults: bool,
     deaths: Vec<String>,
     random: Random,
     /// One disk per node, or empty. Declared after the nodes, so that the processes are dropped before the disks are
@@ -153,6 +155,7 @@ impl Cluster {
             copies: Copies::default(),
             nodes: nodes.take(spec.layout.nodes()).collect(),
             joins: false,
+            has_file_faults: false,
             deaths: Vec::new(),
             random: Random::new(spec.seed),
             disks,
@@ -630,6 +633,11 @@ impl Cluster {
         let (folder, kept) = (self.files.data(name), self.files.kept(name));
         let changed = match change {
             Data::DropUnsynced | Data::Tear | Data::LoseTail(_) => return Err(no_disk()),
+            Data::FlipBit if self.has_file_faults => data::damage_file(
+                &folder,
+                &self.files.data(&format!("{name}-older")),
+                &mut self.random,
+            ),
             Data::FlipBit => data::flip_bit(&folder, &mut self.random),
             Data::Misdirect => data::misdirect(&folder, &mut self.random),
             Data::Wipe => data::wipe(&folder),

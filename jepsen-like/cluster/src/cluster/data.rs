@@ -96,6 +96,31 @@ pub(super) fn misdirect(folder: &Path, random: &mut Random) -> Result<()> {
     target.write(&source.read()?[..before.len()])
 }
 
+/// Damages one file: removes, empties or truncates it, zeroes a block, flips a bit, or replaces it with its copy in `older`. Then
+/// `older` holds the files as they were before the damage.
+///
+/// # Errors
+/// Fails if no file contains data, or a file cannot be written.
+pub(super) fn damage_file(folder: &Path, older: &Path, random: &mut Random) -> Result<()> {
+    let Some(block) = draw(folder, random, |_| true)? else {
+        bail!("{} holds no data to damage", folder.display());
+    };
+    let path = &block.path;
+    let earlier = fs::read(older.join(path.strip_prefix(folder)?)).ok();
+    let earlier = earlier.filter(|it| fs::read(path).is_ok_and(|now| now != *it));
+    copy(folder, older)?;
+    let truncate = |len| fs::OpenOptions::new().write(true).open(path)?.set_len(len);
+    let damaged = match (random.below(6), earlier) {
+        (0, _) => fs::remove_file(path),
+        (1, _) => truncate(0),
+        (2, _) => truncate(block.offset + random.below(block.length as u64)),
+        (3, _) => return block.write(&vec![0; block.length]),
+        (4, Some(earlier)) => fs::write(path, earlier),
+        _ => return flip_bit(folder, random),
+    };
+    damaged.with_context(|| format!("cannot damage {}", path.display()))
+}
+
 /// A block of a file; the last one of a file may be short.
 struct Block {
     path: PathBuf,
@@ -225,6 +250,30 @@ mod tests {
                 block.iter().all(|byte| *byte == first) && matches!(first, 1 | 2)
             }));
         }
+    }
+
+    #[test]
+    fn file_faults_include_every_kind() {
+        let mut kinds = std::collections::BTreeSet::new();
+        for seed in 0..60 {
+            let (folder, older) = (sample(), sample());
+            fs::write(older.path().join("store/log"), "older").unwrap();
+            let before = log(folder.path());
+            damage_file(folder.path(), older.path(), &mut Random::new(seed)).unwrap();
+            assert_eq!(log(older.path()), before);
+            kinds.insert(match fs::read(folder.path().join("store/log")) {
+                Err(_) => "missing",
+                Ok(after) if after.is_empty() => "empty",
+                Ok(after) if after == b"older" => "older",
+                Ok(after) if after.len() < before.len() => "truncated",
+                Ok(after) => match before.iter().zip(&after).filter(|(a, b)| a != b).count() {
+                    0 => panic!("seed {seed} changed nothing"),
+                    1 => "flipped",
+                    _ => "zeroed",
+                },
+            });
+        }
+        assert_eq!(kinds.len(), 6, "{kinds:?}");
     }
 
     #[test]

@@ -103,6 +103,9 @@ pub struct RunArgs {
     /// Run nodes without clock and disk emulation; this is faster, but skips the faults that need the emulation.
     #[arg(long)]
     plain: bool,
+    /// Let the `bit-flip` fault also remove, empty or truncate a file, zero a block, or put an older copy of a file back.
+    #[arg(long, requires = "plain")]
+    file_faults: bool,
 }
 
 /// Options of `soak`.
@@ -147,7 +150,11 @@ pub fn run(args: RunArgs) -> anyhow::Result<bool> {
     let work = async {
         match args.target {
             Kind::Hansa => {
-                let start = async |kinds: &[Nemesis]| hansa(args.spec(&options, kinds)).await;
+                let start = async |kinds: &[Nemesis]| {
+                    let mut target = hansa(args.spec(&options, kinds)).await?;
+                    target.cluster_mut().has_file_faults = args.file_faults;
+                    Ok(target)
+                };
                 run::run(&options, start, told).await
             }
             Kind::Remote => {
@@ -393,6 +400,7 @@ impl RunArgs {
             ("wires", Some(name_of(&self.wires))),
             ("secure", self.secure.then(String::new)),
             ("plain", self.plain.then(String::new)),
+            ("file-faults", self.file_faults.then(String::new)),
         ];
         let given = all
             .into_iter()
