@@ -1,7 +1,8 @@
 //! Reads the TOML configuration file, and validates it before any sink starts.
 //!
 //! This file handles the top level, including the connection settings. `config/sink.rs` handles each `[[sink]]` table,
-//! and `config/backup.rs` each `[[backup]]` table.
+//! and `config/backup.rs` each `[[backup]]` table. The doc comments of their fields are the text of
+//! `docs/reference/sink.md`.
 
 mod backup;
 mod sink;
@@ -33,15 +34,26 @@ pub(crate) struct Config {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    /// The format of this file. It must be `1`.
     format: u32,
+    /// The nodes to connect to, as `{ REGION = "URL" }`.
     endpoints: BTreeMap<String, String>,
+    /// The region to try first. Default: none.
     region: Option<String>,
+    /// The directory that contains `ca.crt`. A cluster with TLS requires it. Default: none.
     certs: Option<PathBuf>,
+    /// The user whose client certificate is in `certs`. A secure cluster needs either this or `token_file`. Default:
+    /// none.
     user: Option<String>,
+    /// A file that contains a token. To rotate the token without a restart, replace the file before you revoke the old
+    /// token. Default: none.
     token_file: Option<PathBuf>,
+    /// The address for health checks and metrics, as `IP:PORT`. Default: off.
     metrics_listen: Option<String>,
+    /// The `[[sink]]` sections. The file needs at least one sink or backup. Default: none.
     #[serde(default)]
     sink: Vec<Sink>,
+    /// The `[[backup]]` sections. Default: none.
     #[serde(default)]
     backup: Vec<BackupTable>,
 }

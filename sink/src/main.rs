@@ -45,6 +45,8 @@ mod kafka;
 mod lake;
 mod member;
 mod nodes;
+#[cfg(test)]
+mod reference;
 mod restore;
 mod store;
 mod supervise;

@@ -28,14 +28,23 @@ const PERIODS: RangeInclusive<Duration> =
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BackupTable {
+    /// The name in logs and metrics, made of letters, digits, `-` and `_`. It must be unique in the file.
     pub(super) name: String,
+    /// The location: `file:///FOLDER` or `s3://BUCKET/PREFIX`. Each backup needs its own location.
     to: String,
+    /// The keyspaces to back up, with their parts. Default: all keyspaces, including those created later.
     keyspaces: Option<Vec<String>>,
+    /// The keyspaces or parts to exclude. Default: none.
     #[serde(default)]
     without: Vec<String>,
+    /// The interval at which changes are saved, from 1 s to 10 s. Default: `"10s"`.
     every: Option<String>,
+    /// The interval between the full backups of a keyspace, from 1 s to 10 years. A restore replays the changes since
+    /// the last one. Default: `"24h"`.
     full_every: Option<String>,
+    /// The retention window, from 1 s to 10 years. Default: `"7d"`.
     keep: Option<String>,
+    /// The key provider that encrypts the backup: `file:PATH` or `command:PATH`. Default: no encryption.
     encrypt_with: Option<String>,
 }
 

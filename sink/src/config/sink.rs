@@ -69,32 +69,65 @@ pub(crate) enum SinkKind {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Sink {
+    /// The name in logs and metrics, made of letters, digits, `-` and `_`. It must be unique in the file. A webhook or
+    /// Kafka sink uses it as the name of its consumer.
     pub(super) name: String,
+    /// A table that selects the changes to read.
     from: Followed,
+    /// The destination. A webhook is an `http://` or `https://` URL, with `USER:PASSWORD@` for basic authentication. A
+    /// Kafka topic is `kafka://HOST:PORT,HOST:PORT/TOPIC`. A Delta table is `file:///FOLDER` or `s3://BUCKET/PREFIX`.
+    /// Default: required, except for alerts.
     to: Option<String>,
+    /// Delta table: the interval between commits, from 1 s to 12 hours. Default: `"5m"`.
     every: Option<String>,
+    /// Alerts: a table that defines the threshold. Default: required for alerts.
     count: Option<Count>,
+    /// Alerts: the register keyspace that receives the alerts. Default: required for alerts.
     alerts: Option<String>,
+    /// Webhook: a file with up to four signing secrets, one per line. Default: required for webhooks.
     secret_file: Option<PathBuf>,
+    /// Webhook: `"batched"` sends an array of events per request, and `"structured"` sends one event. Structured mode
+    /// does not accept `batch` or `batch_per_key`. Default: `"batched"`.
     mode: Option<Mode>,
+    /// Webhook and Kafka: the maximum number of changes per request, from 1 to 1000. Default: 20 for webhooks, 1000 for
+    /// Kafka.
     batch: Option<u32>,
+    /// Webhook and Kafka: the maximum number of changes of one partition key per request, from 1 to `batch`. Other keys
+    /// get their places in a request first. Default: `batch`, but 1 for a webhook that does not set `batch`.
     batch_per_key: Option<u32>,
+    /// Webhook and Kafka: how long to wait for a response, from 1 s to 5 minutes. If a sink is killed, its unfinished
+    /// changes are redelivered 5 s after this timeout. Default: `"15s"`.
     timeout: Option<String>,
+    /// Webhook and Kafka: the register keyspace that stores a change after its last attempt. Without it, a change is
+    /// retried indefinitely. Default: none.
     dead_letters: Option<String>,
+    /// Webhook and Kafka: the number of attempts before a change becomes a dead letter. Requires `dead_letters`.
+    /// Default: 12.
     tries: Option<u32>,
+    /// Kafka: a table of librdkafka settings. The brokers, acknowledgments, idempotence, delivery timeout, delivery
+    /// reports and transactional ID cannot be set here. Default: none.
     kafka: Option<toml::Table>,
+    /// Kafka: whether to remove rows from the topic whose deletes the sink has missed. With `true`, the sink fails if
+    /// it cannot read the topic. Default: prunes if it may read the topic.
     prune: Option<bool>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Followed {
+    /// The keyspace to read.
     keyspace: String,
+    /// Reads only the partition keys that start with this prefix. Default: all keys.
     #[serde(default)]
     key_prefix: String,
+    /// Webhook: a table of top-level fields of JSON values, each with one accepted value or a list of them. A change
+    /// must match every field. A delete has no value, so it never matches. Default: all changes.
     #[serde(rename = "match")]
     fields: Option<BTreeMap<String, serde_json::Value>>,
+    /// Webhook and Kafka: where a new consumer starts. `"rows"` delivers the existing rows first, and `"now"` skips
+    /// them. Default: `"now"` for webhooks, `"rows"` for Kafka.
     start: Option<Beginning>,
+    /// Webhook and Kafka: the number of slices, which is the number of nodes that can share the work. Default: 8.
     slices: Option<u32>,
 }
 
@@ -108,8 +141,11 @@ enum Beginning {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Count {
+    /// Counts the writes per partition key with `"key"`, or per value of a top-level JSON field with `"value.FIELD"`.
     by: String,
+    /// The length of a window, from 1 s to 12 hours.
     window: String,
+    /// Raises an alert when the count in one window exceeds this number.
     above: u64,
 }
 
