@@ -2,7 +2,7 @@
 //!
 //! A worker *pulls* a batch of changes, processes them, and acknowledges each change or reports that it failed. This
 //! file has the public API. `pending.rs` runs each pull in its own task, which makes pulling cancel safe. See
-//! `docs/build/change-streams.md` for the delivery guarantees.
+//! `docs/build/consumers.md` for the delivery guarantees.
 
 mod pending;
 

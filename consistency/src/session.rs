@@ -44,7 +44,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{ClusterId, RegionId};
 use crate::limits::REGIONS_MAX;
 
-/// Longest token, bytes.
+/// The maximum size of a token, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 160;
 
 /// The newest version, which tokens with a loss mark have.
@@ -53,16 +53,16 @@ const TOKEN_VERSION: u8 = 3;
 /// The version of tokens that have a stage and no loss mark.
 const STAGED: u8 = 2;
 
-/// The version of tokens that name no stage.
+/// The version of tokens without a stage.
 const UNSTAGED: u8 = 1;
 
-/// One clock value per region, and the moment that has come for whoever saw all that.
+/// One clock value per region, and the latest time at which the session has seen a value expire.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context {
     /// An absent region counts as zero.
     regions: ClockMap<RegionId>,
-    /// Something was seen to have expired at this moment. Zero unless it is above every region's value: a moment that was
-    /// written in has come, too.
+    /// A time at which the session saw that a value had expired. Zero unless it is above every region's value, because the
+    /// timestamp of a write is also known to have passed.
     moment: Hlc,
     /// The rebalancing stage. Tokens and cursors contain it, but the [`Encode`] form does not: released versions reject a record
     /// with an additional field. A message between nodes that needs the stage must carry it in a separate field.
@@ -71,11 +71,11 @@ pub struct Context {
     loss_mark: Option<Hlc>,
 }
 
-/// Stands for the moment where regions stand in an encoding: above them all.
+/// The pseudo-region under which the moment is encoded. It is above all region IDs.
 const MOMENT: u16 = 1 << 8;
 
 impl Context {
-    /// Having seen nothing.
+    /// Creates an empty context.
     pub const fn new() -> Context {
         Context {
             regions: ClockMap::new(),
@@ -85,7 +85,7 @@ impl Context {
         }
     }
 
-    /// Having seen one region up to a value.
+    /// Creates a context that has seen one region's writes up to `hlc`.
     pub fn of(region: RegionId, hlc: Hlc) -> Context {
         let mut context = Context::new();
         context.regions.raise(region, hlc);
@@ -112,7 +112,7 @@ impl Context {
         }
     }
 
-    /// Having seen that something had expired at this moment. No replica waits for it: it is compared with what ends.
+    /// Records that the session saw a value expired at this moment. Replicas use the moment to evaluate expiry, and never wait for it.
     pub fn pass(&mut self, moment: Hlc) {
         if moment > self.newest() {
             self.moment = moment;
@@ -133,12 +133,12 @@ impl Context {
         );
     }
 
-    /// The newest stage of a move that a node knew which served the session. Who knows none as new may not know all writers.
+    /// The newest rebalancing stage known to a node that served the session. A node at an earlier stage may not know all writers.
     pub fn stage(&self) -> u64 {
         self.stage
     }
 
-    /// Names this stage, or with 0 none; returns the one before.
+    /// Sets the stage, and returns the previous stage. 0 means no stage.
     pub fn set_stage(&mut self, stage: u64) -> u64 {
         std::mem::replace(&mut self.stage, stage)
     }
@@ -162,7 +162,7 @@ impl Context {
         self.loss_mark = reply.loss_mark.or(self.loss_mark);
     }
 
-    /// The latest moment that has come for whoever saw this: whatever ended by then stays ended.
+    /// The latest time that the session knows to have passed. A value that expired by then stays expired.
     pub fn newest(&self) -> Hlc {
         let values = self.regions.iter().map(|e| e.1);
         values.max().unwrap_or(Hlc::ZERO).max(self.moment)
@@ -198,43 +198,43 @@ impl Encode for Context {
     }
 }
 
-/// Why a token was refused. Nothing was applied.
+/// The reason why a token was rejected. The request was not applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
-    /// Not a token, or damaged on its way.
+    /// The bytes are not a token, or were damaged.
     #[error("the session token is malformed or damaged")]
     Malformed,
-    /// Made by a newer version.
+    /// A newer version created the token.
     #[error(
         "the session token has version {found}, but this node reads versions up to {TOKEN_VERSION}"
     )]
     NewerVersion {
-        /// The version found.
+        /// The token's version.
         found: u8,
     },
-    /// Made by another cluster.
+    /// Another cluster created the token.
     #[error("the session token belongs to another cluster")]
     OtherCluster,
-    /// Names a moment that has not come yet.
+    /// The token has a timestamp in the future.
     #[error("the session token contains {0}")]
     FromFuture(#[from] ClockAhead),
 }
 
-/// A context as clients carry it.
+/// The encoding of a context that clients carry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SessionToken;
 
 impl SessionToken {
-    /// The token of a context. An empty context has an empty token.
+    /// Encodes a context as a token. An empty context has an empty token.
     pub fn encode(cluster: ClusterId, context: &Context) -> Bytes {
         if context.is_empty() {
             return Bytes::new();
         }
-        // Above all regions' values it is the moment.
+        // This is the moment if it is above all regions' values.
         let newest = context.newest();
         let latest = context.iter().map(|(_, hlc)| hlc).max();
-        // Beside so many regions that are far behind it there is no room for a moment of its own. What names a region's value
-        // too high costs a wait at most.
+        // With the maximum number of regions, a token has no space for a separate moment. Raising a region's value instead is safe,
+        // because it can only cause a wait.
         let full = context.regions.len() == REGIONS_MAX;
         let mut out = Encoder::default();
         let bit = |(region, _): (RegionId, Hlc)| 1u64.checked_shl(region.0.into());
@@ -274,10 +274,10 @@ impl SessionToken {
         Bytes::from(token)
     }
 
-    /// Takes a client's token back.
+    /// Decodes a client's token.
     ///
     /// # Errors
-    /// [`TokenError`] when it is damaged, newer, another cluster's or from the future.
+    /// [`TokenError`] if the token is damaged, has a newer version, belongs to another cluster, or is from the future.
     pub fn decode(cluster: ClusterId, now: Now, token: &Bytes) -> Result<Context, TokenError> {
         if token.is_empty() {
             return Ok(Context::new());
@@ -300,7 +300,7 @@ impl SessionToken {
             return Err(TokenError::Malformed);
         }
         let mut context = fields(body.slice(5..), token[0]).ok_or(TokenError::Malformed)?;
-        // Something ended too early by a clock that was wrong: nobody has to go by that.
+        // A wrong clock made a value expire too early. Other replicas do not have to follow it.
         if check_ahead(now, context.moment).is_err() {
             context.moment = Hlc::ZERO;
         }
@@ -362,7 +362,7 @@ mod tests {
     const HERE: ClusterId = ClusterId(77);
 
     fn contexts() -> impl Strategy<Value = Context> {
-        // Clock values of the next centuries.
+        // Clock values that cover the next centuries.
         let hlc = || 1u64..1 << 56;
         let pairs = proptest::collection::vec((0u8..16, hlc()), 0..16);
         (pairs, proptest::option::of(hlc())).prop_map(|(pairs, moment)| {
@@ -384,7 +384,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tokens_come_back_and_are_small(context in contexts()) {
+        fn tokens_round_trip_and_are_small(context in contexts()) {
             let token = SessionToken::encode(HERE, &context);
             prop_assert!(token.len() <= TOKEN_BYTES_MAX);
             prop_assert_eq!(SessionToken::decode(HERE, late(), &token), Ok(context.clone()));
@@ -410,7 +410,7 @@ mod tests {
         }
 
         #[test]
-        fn damage_is_noticed(context in contexts(), at in any::<usize>(), bit in 0u8..8) {
+        fn a_damaged_token_is_detected(context in contexts(), at in any::<usize>(), bit in 0u8..8) {
             prop_assume!(!context.is_empty());
             let mut token = SessionToken::encode(HERE, &context).to_vec();
             let at = at % token.len();
@@ -419,7 +419,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_refused(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
+        fn random_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
             let _ = SessionToken::decode(HERE, late(), &Bytes::from(bytes));
         }
     }
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_a_stage_and_fits_with_all_regions() {
+    fn a_token_keeps_its_stage_and_fits_with_all_regions() {
         let (cluster, wall_ms) = (ClusterId(1), 1_800_000_000_000);
         let mut context = Context::of(RegionId(0), Hlc::from_ms(wall_ms));
         for region in 1..REGIONS_MAX as u8 {
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_kept_while_no_region_is_newer_and_fits_beside_all_regions() {
+    fn a_moment_is_kept_while_no_region_is_newer_and_fits_with_all_regions() {
         let mut context = Context::of(RegionId(0), Hlc(5));
         context.pass(Hlc(4));
         assert_eq!(context, Context::of(RegionId(0), Hlc(5)));
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_one_encoding_of_a_context_is_read() {
+    fn only_the_canonical_encoding_of_a_context_is_accepted() {
         let encoded = |pairs: &[(u64, u64)]| {
             let mut out = Encoder::record();
             out.list(pairs.iter().map(|(region, hlc)| (*region, Hlc(*hlc))));
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clusters_and_the_future_are_refused() {
+    fn tokens_from_other_clusters_or_the_future_are_rejected() {
         let context = Context::of(RegionId(1), Hlc::from_ms(700_000));
         let token = SessionToken::encode(HERE, &context);
         assert_eq!(

@@ -161,7 +161,7 @@ impl Health {
     }
 }
 
-/// How many of the regions that are up a majority of all can do without; `None` where they are none.
+/// The number of regions that can fail while a majority stays up, or `None` if no majority is up.
 fn spare(all: usize, up: usize) -> Option<usize> {
     up.checked_sub(all / 2 + 1)
 }
@@ -197,7 +197,7 @@ fn number_shortage(reply: &StatusReply) -> Option<(Severity, String)> {
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
 }
 
-/// What a node has to say of itself and its peers.
+/// Returns the problems that a node reports about itself and its peers.
 fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, String)> {
     let node = &reply.node;
     let mut wrong = Vec::new();
@@ -274,7 +274,7 @@ mod tests {
 
     const STALE: Duration = LAG_WARNING;
 
-    /// What node `own` of three says, each in a region of its own, that reaches these.
+    /// The status of node `own`, which reaches the nodes in `reached`. The cluster has three nodes, each in its own region.
     fn says(own: usize, reached: &[usize]) -> Answer {
         let name = |node: usize| (format!("node-{node}"), format!("region-{node}"));
         let peer = |other: usize| {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_cluster_can_lose_a_region() {
+    fn a_healthy_cluster_can_lose_a_region() {
         let all = [says(0, &[1, 2]), says(1, &[0, 2]), says(2, &[0, 1])];
         assert_eq!(health(&all), (Severity::Ok, Some(1), 3));
         assert_eq!(health(&all[..1]), (Severity::Ok, Some(1), 3));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_named_and_the_disk_is_not() {
+    fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
         let (url, reply) = says(0, &[1, 2]);
         let reply = reply.map(|it| StatusReply {
             clock_trouble: "its clock is ahead".to_owned(),
@@ -364,14 +364,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_it_is_critical() {
+    fn a_lost_majority_is_critical() {
         let alone = [says(0, &[])];
         assert_eq!(health(&alone), (Severity::Critical, None, 0));
         assert_eq!(health(&[]), (Severity::Critical, None, 0));
     }
 
     #[test]
-    fn drained_nodes_serve_nobody() {
+    fn drained_nodes_serve_no_clients() {
         let drained = |own: usize, reached: &[usize]| {
             let (url, reply) = says(own, reached);
             let reply = reply.map(|it| StatusReply {
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_far_behind_is_named() {
+    fn a_lagging_node_is_reported() {
         let (url, reply) = says(0, &[1, 2]);
         let mut reply = reply.unwrap();
         reply.peers[1].staleness_ms = Some(31_000);

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_merged_when_much_was_written_and_little_is_now() {
+    fn compaction_is_due_when_the_store_is_idle_after_many_writes() {
         let busy_then_quiet = [(100, 200), (300, 500), (300, 500), (300, 200)];
         assert_eq!(looks(0, &busy_then_quiet), [false, false, true, false]);
         let little = [(2, 10), (2, 10), (2, 10)];
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_deletions_are_merged_away_beside_a_long_journal() {
+    fn the_last_deletions_are_compacted_despite_a_long_journal() {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::store::open(Engine::Fjall, dir.path(), Options::default()).unwrap();
         let write = |rows: u32, value: Option<bytes::Bytes>| {
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_process_wrote_counts() {
+    fn writes_before_a_restart_count_toward_compaction() {
         assert_eq!(
             looks(60, &[(0, 119), (0, 20), (0, 20)]),
             [true, false, false]
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn how_much_was_written_is_noted_at_the_end() {
+    async fn the_written_byte_count_is_saved_at_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         for (number, noted) in ["6\n", "12\n"].into_iter().enumerate() {
             let store = memory();
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_ends_when_it_is_told() {
+    async fn the_maintenance_thread_stops_on_request() {
         let dir = tempfile::tempdir().unwrap();
         let mut maintenance =
             start(memory(), None, dir.path(), Arc::default(), drop, |_| ()).unwrap();

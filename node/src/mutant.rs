@@ -285,7 +285,7 @@ mod chosen {
         use super::*;
 
         #[test]
-        fn every_name_is_a_rule_and_another_one_is_refused_with_all_of_them() {
+        fn mutant_names_are_valid_and_an_unknown_name_lists_them_all() {
             for name in names() {
                 assert!(named(&name).is_some(), "{name}");
             }

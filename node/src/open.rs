@@ -80,59 +80,59 @@ use crate::store::sequence::{SequenceError, SequenceFile};
 use crate::store::verify::{Unverified, Verification};
 use crate::store::{self, Engine, Options, Store, StoreError};
 
-/// What is to be opened.
+/// The parameters for opening a node.
 #[derive(Clone, Copy)]
 pub struct Plan<'a> {
-    /// The data directory; made when it is not there.
+    /// The data directory. It is created if it does not exist.
     pub dir: &'a Path,
     /// The storage engine.
     pub engine: Engine,
-    /// How the engine is opened.
+    /// The engine's options.
     pub options: Options,
-    /// The cluster.
+    /// The cluster's topology and names.
     pub names: &'a Names,
-    /// Which of its nodes this is.
+    /// This node's ID.
     pub node: NodeId,
-    /// Whether a damaged or shortened store is put aside.
+    /// Whether to quarantine a damaged or truncated store and start with an empty store.
     pub rebuild: bool,
-    /// What logs keep.
+    /// The retention limits of the logs.
     pub retention: Retention,
 }
 
-/// A node whose disk was looked at. The data directory is locked until this is dropped.
+/// An opened node whose data directory has been checked. The directory is locked until this is dropped.
 pub struct Node {
-    /// The replica, not yet told that it started.
+    /// The replica, which has not yet received its startup event.
     pub replica: Replica,
-    /// How it was opened.
+    /// The replica's configuration.
     pub config: Config,
-    /// With what it was opened.
+    /// The startup parameters that the replica was opened with.
     pub opened: Opened,
-    /// Its store; everything in it is durable.
+    /// The store. All of its contents are durable.
     pub store: Arc<dyn Store>,
-    /// The small file; not ahead of the store.
+    /// The sequence file, which is not ahead of the store.
     pub sequence: SequenceFile,
-    /// Who this is.
+    /// The node's identity.
     pub identity: Identity,
-    /// Where that is written.
+    /// The path of the identity file.
     pub identity_path: PathBuf,
-    /// Keeps others out of the directory.
+    /// The lock that keeps other processes out of the directory.
     pub lock: File,
-    /// Where the store is encrypted.
+    /// The data keys, if the store is encrypted.
     pub(crate) keys: Option<Arc<Keyring>>,
     /// Whether startup has verified every record, or has created the store.
     pub(crate) is_verified: bool,
 }
 
-/// Why a node is not opened.
+/// The reason why a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Somebody else's directory, or its identity file is not usable.
+    /// The directory belongs to another node, or its identity file is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Another process serves from the directory.
+    /// Another process is using the directory.
     #[error("the data directory {} is in use by another process; stop that process, or give this node its own data directory", dir.display())]
     InUse {
-        /// Which directory.
+        /// The data directory.
         dir: PathBuf,
     },
     /// The data is damaged or incomplete.
@@ -143,49 +143,49 @@ pub enum OpenError {
     Damaged {
         /// The data directory.
         dir: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         what: String,
     },
-    /// The store can not be opened, and rebuilding it is not the way out.
+    /// The store cannot be opened, and a rebuild would not help.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The sequence file can not be read, and rebuilding is not the way out.
+    /// The sequence file cannot be read, and a rebuild would not help.
     #[error(transparent)]
     Sequence(#[from] SequenceError),
-    /// It can not be told what is there. A loss must not be concluded from that.
+    /// The node cannot determine whether a path exists. This must not be treated as data loss.
     #[error("cannot check whether {} exists: {source}. The node did not start, and nothing was changed. To fix this, give \
              the node's user access to the path (check the owner and mode of every parent directory) or repair the \
              disk, then start the node again", path.display())]
     Unseen {
         /// The path.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The system does not let the data be read. That says nothing against the data.
+    /// The operating system does not let the node read the data. This does not indicate damage.
     #[error("cannot read the data in {}: {source}. The node did not start, and nothing was changed. To fix this, give the \
              node's user access to every file in the directory, raise the open file and memory limits, or free disk \
              space, then start the node again", dir.display())]
     Unread {
         /// The data directory.
         dir: PathBuf,
-        /// What was refused.
+        /// The store's error.
         source: StoreError,
     },
-    /// It was told to stop before it was done.
+    /// A stop was requested before the node was open.
     #[error("the node was stopped while it was verifying its data; nothing was changed")]
     Stopped,
-    /// The topology does not name the node.
+    /// The topology does not list the node.
     #[error(transparent)]
     Topology(replica::OpenError),
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// To what.
+        /// The path of the operation.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -198,7 +198,7 @@ fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenEr
     }
 }
 
-/// Whether something is there.
+/// Whether a path exists. Fails if that cannot be determined.
 fn exists(path: &Path) -> Result<bool, OpenError> {
     path.try_exists().map_err(|source| OpenError::Unseen {
         path: path.to_owned(),
@@ -206,12 +206,12 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
     })
 }
 
-/// Looks at the disk, and opens the replica over it. Numbers a start, durably, before anything is opened.
-/// Reads the whole store: takes time in proportion to the data, and blocks. Once `stop` is set it ends soon, but
-/// for the engine's own recovery, with [`OpenError::Stopped`].
+/// Checks the data directory, and opens the replica on it. A new start number is made durable before anything is opened. The call
+/// blocks while it reads the whole store. Once `stop` is set, it soon returns [`OpenError::Stopped`], but it cannot interrupt the
+/// engine's own recovery.
 ///
 /// # Errors
-/// See [`OpenError`]. But for the start number and what the engine's own recovery does, nothing was changed.
+/// See [`OpenError`]. Only the start number and the engine's own recovery may have changed the directory.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
     open_with(plan, None, Verification::Full, &Healing::Never, stop)
 }
@@ -270,7 +270,7 @@ pub(crate) fn open_with(
     })
 }
 
-/// Writes down the keyspaces that were appended, unless the store knows of a configuration that has others under their numbers.
+/// Records newly appended keyspaces, unless the stored configuration assigns their numbers to other keyspaces.
 fn take_keyspaces(
     plan: Plan<'_>,
     replica: &Replica,
@@ -296,7 +296,7 @@ fn take_keyspaces(
     Ok(identity.write(&plan.identity_path())?)
 }
 
-/// The store as it is, or a new one.
+/// Opens the existing store, or creates a new store.
 fn as_found(
     plan: Plan<'_>,
     keys: Keys<'_>,
@@ -323,7 +323,7 @@ fn as_found(
             stop,
         );
     }
-    // Also when there is nothing to look at: what would follow changes things.
+    // Check this even if there was no store to verify, because the following steps change the directory.
     if stop.load(Ordering::Relaxed) {
         return Err(OpenError::Stopped);
     }
@@ -335,7 +335,7 @@ fn as_found(
             let dir = plan.dir.to_owned();
             return Err(OpenError::Damaged { dir, what });
         }
-        // Nothing was acknowledged under this incarnation, so nothing of it is lost.
+        // Nothing was acknowledged under this incarnation, so nothing is lost.
         Err(StoreProblem::Missing) if !identity.prepared => {
             return new_store(plan, keys, identity, None, None);
         }
@@ -373,13 +373,13 @@ fn as_found(
 
 /// Creates the missing data keys. If every record was read, also discards the keys that no record uses.
 fn tend_keys(plan: Plan<'_>, keys: Keys<'_>, is_verified: bool) -> Result<(), OpenError> {
-    // The records of an outdated store were not read, and have yet to be.
+    // The records of an outdated store have not been read yet, and still need their keys.
     let is_all = is_verified
         && old_stores(plan.dir)
             .map_err(io_error("listing the directory", plan.dir))?
             .is_empty();
     let Some(keys) = keys else {
-        // Left by the way back to no encryption. With it a provider that is named later would encrypt nothing.
+        // A key file remains after encryption was turned off. It would keep a provider that is configured later from encrypting.
         let left = plan.dir.join(keyring::FILE);
         if is_all && keyring::is_key_file(&left) {
             fs::remove_file(&left).map_err(io_error("removing", &left))?;
@@ -444,19 +444,19 @@ pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     }
 }
 
-/// The identity in the directory, or a new one.
+/// Reads the directory's identity, or creates a new identity.
 fn identify(plan: Plan<'_>) -> Result<Identity, OpenError> {
     let cluster_id = plan.names.cluster_id();
     let node = plan.names.node_name(plan.node);
     let read = match Identity::read(&plan.identity_path()) {
-        // The operator has decided: whatever it said, a new incarnation makes nothing of it count.
+        // The operator requested a rebuild. The new incarnation makes the file's old contents irrelevant.
         Err(IdentityError::Damaged { .. }) if plan.rebuild => None,
         read => read?,
     };
     let layout = plan.names.layout();
     if let Some(identity) = read {
         identity.check(plan.dir, cluster_id, node)?;
-        // Written down later, by `take_keyspaces`.
+        // This only checks the layout. `take_keyspaces` records it later.
         identity.clone().take_layout(plan.dir, layout)?;
         return Ok(identity);
     }
@@ -472,7 +472,7 @@ fn identify(plan: Plan<'_>) -> Result<Identity, OpenError> {
     }
 }
 
-/// What the node is after it lost data: nobody it was before.
+/// The identity after a data loss, which has a new incarnation.
 fn after_loss(identity: Identity) -> Identity {
     Identity {
         lost: true,
@@ -480,7 +480,7 @@ fn after_loss(identity: Identity) -> Identity {
     }
 }
 
-/// What keeps the store from being used as it is.
+/// The reason why the existing store cannot be used.
 enum StoreProblem {
     Missing,
     Outdated(Renewal),
@@ -549,7 +549,7 @@ fn look(
         false => heal::prepare(plan, healing, identity.start, is_thorough, stop)?,
     };
     let store = open_store(plan, keys).map_err(|error| unusable(plan, error))?;
-    // What an engine recovered after a kill may be in the page cache only.
+    // Data that the engine recovered after a kill may be only in the page cache.
     store.sync()?;
     if let Prepared::Replaced(intent) = &prepared {
         heal::finish(
@@ -603,7 +603,7 @@ fn unusable(plan: Plan<'_>, error: StoreError) -> StoreProblem {
     }
 }
 
-/// Why a store that is not damaged is not served.
+/// The error for a store that is not damaged but cannot be served.
 fn refused(plan: Plan<'_>, error: StoreError) -> OpenError {
     match error {
         StoreError::Io { .. } if !error.is_no_key() => OpenError::Unread {
@@ -640,11 +640,11 @@ fn open_replica(
     })
 }
 
-/// The one way to a new store, whatever the cause: makes it for the identity's incarnation, and puts aside whatever lies where it goes.
-/// It is empty, but for what outlives an outdated one.
+/// Creates a store for the identity's incarnation, and sets aside any existing store. Every new store is created here. It is empty,
+/// except for the records that are carried over from an outdated store.
 ///
-/// The identity is written first, unprepared: a crash at any point leads back here, and never to a store that
-/// is taken for the old one.
+/// The identity is written first, and marked as unprepared. After a crash at any point, the next startup comes here again and never
+/// mistakes the new store for the old store.
 fn new_store(
     plan: Plan<'_>,
     keys: Keys<'_>,
@@ -689,8 +689,8 @@ fn new_store(
     })
 }
 
-/// Where the present store goes. When an outdated one lies at its place already, the present one is half of a new one, or a copy that was
-/// put back.
+/// Chooses the directory to which the current store moves. If `wanted` already holds an outdated store, the current store is an
+/// unfinished new store or a restored copy, and is quarantined.
 fn place_aside(
     plan: Plan<'_>,
     identity: &Identity,
@@ -702,13 +702,13 @@ fn place_aside(
     })
 }
 
-/// Moves the store and its sequence file into a directory. The store goes last: where it lies there, this was done.
+/// Moves the store and its sequence file into `aside`. The store moves last, so its presence there shows that the move is complete.
 fn put_aside(plan: Plan<'_>, aside: &Path) -> Result<(), OpenError> {
     for (name, path) in [
         ("sequence", plan.sequence_path()),
         ("store", plan.store_path()),
     ] {
-        // Beside a store in memory the sequence file alone is nothing worth keeping.
+        // With the memory engine, the sequence file alone is not worth keeping.
         if !exists(&path)? || plan.engine == Engine::Memory {
             continue;
         }

@@ -85,45 +85,45 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// a peer of an older version, uses all of it.
 const CLOSE_STREAMS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why a node did not start, or did not go on.
+/// The reason why a node failed to start or stopped serving.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The settings have problems.
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// A listener could not be bound. Nothing else was touched.
+    /// A listener could not be bound. Nothing else was changed.
     #[error(
         "cannot listen on {address} for {what}: {source}; set `{field}` to another address, or stop the process that uses \
          this address"
     )]
     Listen {
-        /// For whom.
+        /// The listener's purpose.
         what: &'static str,
-        /// The setting.
+        /// The setting that has the address.
         field: &'static str,
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The certificates can not be used.
+    /// The certificates cannot be used.
     #[error(transparent)]
     Certs(#[from] CertsError),
-    /// The data can not be opened.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A thread or a runtime could not be started, or a listener not be used.
+    /// A thread or a runtime could not be started, or a listener could not be used.
     #[error("{what}: {source}")]
     Start {
-        /// What was being started.
+        /// The component that failed to start.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A part of the node ended by itself, which no part does unless it fails.
+    /// A component of the node ended unexpectedly.
     #[error("{}", ended_message(.0))]
     Ended(&'static str),
-    /// The disk did not let the node stop in time.
+    /// The node could not stop in time because the disk did not respond.
     #[error(transparent)]
     Stuck(#[from] Stuck),
 }
@@ -144,7 +144,7 @@ fn start_error(what: &'static str) -> impl FnOnce(io::Error) -> ServeError {
     move |source| ServeError::Start { what, source }
 }
 
-/// The bound sockets of a node: from here on its addresses are known, and nobody is answered yet.
+/// The bound sockets of a node. Their addresses are known, but no connection is served yet.
 #[derive(Debug)]
 pub struct Listeners {
     clients: TcpListener,
@@ -178,7 +178,7 @@ impl Listeners {
         })
     }
 
-    /// The same sockets once more. They stay open until both are dropped.
+    /// Duplicates the sockets. They stay open until both copies are dropped.
     fn try_clone(&self) -> io::Result<Listeners> {
         let metrics = self.metrics.as_ref().map(TcpListener::try_clone);
         Ok(Listeners {
@@ -188,26 +188,26 @@ impl Listeners {
         })
     }
 
-    /// Where clients connect.
+    /// The address to which clients connect.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system cannot report the address.
     pub fn client_address(&self) -> io::Result<SocketAddr> {
         self.clients.local_addr()
     }
 
-    /// Where peers connect.
+    /// The address to which peers connect.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system cannot report the address.
     pub fn peer_address(&self) -> io::Result<SocketAddr> {
         self.peers.local_addr()
     }
 
-    /// Where metrics are read, if they are served.
+    /// The address of the metrics listener, if there is one.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system cannot report the address.
     pub fn metrics_address(&self) -> io::Result<Option<SocketAddr>> {
         self.metrics
             .as_ref()
@@ -216,12 +216,12 @@ impl Listeners {
     }
 }
 
-/// Serves until `shutdown` is done, then stops in bounded time. When this returns `Ok`, everything that was
-/// acknowledged is durable and the data directory is free, unless the store's files are still being merged after 5 s: then it
-/// is when that is done, or this process ends.
+/// Serves until `shutdown` completes, then stops in bounded time. When this returns `Ok`, all acknowledged writes are durable and
+/// the data directory is unlocked. If a compaction is still running after 5 s, the directory stays locked until the compaction or
+/// the process ends.
 ///
 /// # Errors
-/// [`ServeError`]: at the start, before anybody was answered; or later, when a part of the node failed.
+/// [`ServeError`] if startup fails, in which case no request was served, or if a component of the node fails later.
 pub async fn serve(
     settings: Settings,
     shutdown: impl Future<Output = ()>,
@@ -230,7 +230,7 @@ pub async fn serve(
     serve_on(settings, listeners, shutdown).await
 }
 
-/// As [`serve`], on sockets that are bound already.
+/// Like [`serve`], but uses sockets that are already bound.
 ///
 /// # Errors
 /// As [`serve`].
@@ -337,7 +337,7 @@ async fn serve_store(
         );
         return Ok(None);
     };
-    // In this order: whatever ends this function early, connections go first and the lock goes last.
+    // Variables drop in reverse order, so an early return closes the connections first and releases the lock last.
     let _lock = node.lock;
     let (opened, store) = (node.opened, Arc::clone(&node.store));
     let metrics = Arc::new(Metrics::live(names.clone(), me));
@@ -457,7 +457,7 @@ async fn tables_to_heal(
     }
 }
 
-/// With what a node answers.
+/// The inputs of the node's services.
 struct ServiceParts<'a> {
     /// The contents of the node's topology file.
     file: TopologySpec,
@@ -472,7 +472,7 @@ struct ServiceParts<'a> {
     compactions: Arc<Compactions>,
 }
 
-/// What talks to the network.
+/// The tasks that use the network.
 struct NetworkTasks {
     edge: Arc<Edge>,
     reporter: Health,
@@ -580,7 +580,7 @@ impl ServiceParts<'_> {
         )
     }
 
-    /// Where spans go: nowhere, as a rule.
+    /// Creates the exporter for trace spans, which is off by default.
     fn traces(&self, rpc: &Rpc) -> Result<Traces, ServeError> {
         let Some(endpoint) = &self.settings.traces else {
             return Ok(Traces::default());
@@ -592,7 +592,7 @@ impl ServiceParts<'_> {
 }
 
 impl NetworkTasks {
-    /// Returns when the node has to stop, and why.
+    /// Waits until the node has to stop, and returns the reason.
     async fn end(
         &mut self,
         settings: &Settings,
@@ -616,8 +616,7 @@ impl NetworkTasks {
                 Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
                 tables = tables_to_heal(&self.edge, found) => StopReason::Damaged(tables),
             };
-            // The store's files are put aside next, so nobody may merge them any more. That may take minutes to end, in
-            // which the node answers as before.
+            // The store's files are moved next, so compaction must end first. That can take minutes, during which the node keeps serving.
             maintenance.stop().await;
             end
         };
@@ -647,20 +646,20 @@ impl NetworkTasks {
         self.edge.finish_traces().await;
         let stopped = driver.stop(STOP_WITHIN).await;
         self.rpc.stop().await;
-        // A disk that does not answer must not keep the node from ending.
+        // An unresponsive disk must not block the shutdown.
         let _ = timeout(STOP_WITHIN, self.edge.finish_audit()).await;
         stopped
     }
 }
 
-/// Tells systemd, or whoever else started the process with a socket for that (`sd_notify`).
+/// Notifies systemd, or any other supervisor that has passed an `sd_notify` socket to the process.
 fn supervisor_hears(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot report the node's state to the service manager (sd_notify)");
     }
 }
 
-/// Leaves a note of what outlives the store, which is closed when this returns.
+/// Writes the renewal file. The store is closed when this returns.
 async fn begin_renewal(
     settings: &Settings,
     store: Arc<dyn Store>,
@@ -673,7 +672,7 @@ async fn begin_renewal(
     Ok(begun.map_err(|error| start_error("restarting with an empty store")(error.into()))??)
 }
 
-/// Has the next start go by the configuration of the peers, unless a client has written meanwhile.
+/// Makes the next startup use the peers' configuration, unless a client has written in the meantime.
 async fn take_offered(
     settings: &Settings,
     store: Arc<dyn Store>,
@@ -695,7 +694,7 @@ async fn take_offered(
     Ok(())
 }
 
-/// Opens the data directory on a thread that may block. `None` when the shutdown came first.
+/// Opens the data directory on a blocking thread. Returns `None` if the shutdown came first.
 async fn look_at_disk(
     storage: &StorageSettings,
     settings: &Settings,
@@ -734,7 +733,7 @@ async fn look_at_disk(
         looked = &mut looking => looked,
         () = shutdown => {
             stop.store(true, Ordering::Relaxed);
-            // Waited for: when this function returns the directory is free.
+            // Wait, so that the directory is unlocked when this function returns.
             looking.await
         }
     };

@@ -75,11 +75,11 @@ use self::keyring::Keyring;
 use self::memory::MemoryStore;
 use self::sled::SledStore;
 
-/// Longest key, bytes. A row's name is at most 12 301 bytes: 4096 of key, each perhaps escaped to two, and an
-/// element of 4096.
+/// The maximum size of a key, in bytes. A row's stored key takes at most 12,301 bytes: a user key of 4096 bytes, which escaping can
+/// double, and an element of 4096 bytes.
 pub const KEY_BYTES_MAX: usize = 13 * 1024;
 
-/// Longest value, bytes. Sixteen times the longest user value, so that grouped records fit.
+/// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that grouped records fit.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// About how many bytes go into one batch of a checkpoint.
@@ -88,26 +88,26 @@ const CHECKPOINT_BATCH_BYTES: usize = 1 << 20;
 /// Names [`Store::erase_deleted`] in errors.
 const ERASING: &str = "erase deleted values from its files";
 
-/// Takes each pair of a scan: the key, and its value or why that one value can not be had.
+/// Receives each key of a scan, with its value or the error from reading that value.
 pub type VisitEach<'a> = dyn FnMut(&[u8], Result<Bytes, StoreError>) -> ControlFlow<()> + 'a;
 
-/// Something to read from: the store as it is now, or a snapshot of it.
+/// A readable view: the current store, or a snapshot of it.
 pub trait View: Send + Sync {
     /// The value under `key`, or `None` when absent.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] or [`StoreError::NewerFormat`] for this record;
-    /// [`StoreError::Io`] or [`StoreError::Broken`] when the engine can not read.
+    /// [`StoreError::Damaged`] or [`StoreError::NewerFormat`] for this record; [`StoreError::Io`] or [`StoreError::Broken`] if the
+    /// engine cannot read.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Visits the pairs with `from <= key < to` (no upper bound when `to` is `None`) in byte order of the
-    /// keys, until `visit` breaks. A record that fails its checksum is visited as an error, and the scan
-    /// goes on. The pairs are those of one moment: batches applied meanwhile are not seen. Of a batch that is being
-    /// applied at that moment a store may show a part; a snapshot never does.
+    /// Visits the pairs with `from <= key < to` in byte order of the keys, until `visit` breaks. There is no upper bound if `to` is
+    /// `None`. A record that fails its checksum is visited as an error, and the scan continues. The scan does not see batches that
+    /// are applied after it starts. A store may show part of a batch that is being applied at that moment, but a snapshot never
+    /// does.
     ///
     /// # Errors
-    /// [`StoreError::Io`], [`StoreError::Damaged`] or [`StoreError::Broken`] when the engine can not go on;
-    /// pairs before that point were visited.
+    /// [`StoreError::Io`], [`StoreError::Damaged`] or [`StoreError::Broken`] if the engine cannot continue. The pairs before that
+    /// point have been visited.
     fn scan_each(
         &self,
         family: Family,
@@ -144,7 +144,7 @@ pub trait View: Send + Sync {
         Ok(())
     }
 
-    /// As [`View::scan_each`], but ends at the first record that can not be had.
+    /// Like [`View::scan_each`], but ends at the first unreadable record.
     ///
     /// # Errors
     /// As [`View::scan_each`], and that record's error.
@@ -169,25 +169,25 @@ pub trait View: Send + Sync {
 
 /// The store of one node. One thread applies and syncs; any thread reads.
 ///
-/// [`Store::checkpoint`] is part of what an engine must offer and is held by the conformance suite; the node does not call
-/// it, as its backups are rows.
+/// Every engine must support [`Store::checkpoint`], and the conformance suite tests it. The node does not call it, because backups
+/// consist of rows.
 pub trait Store: View + 'static {
-    /// Which engine this is.
+    /// The store's engine.
     fn engine(&self) -> Engine;
 
-    /// The store as it is now, untouched by later batches. Short-lived: while it exists the engine keeps
-    /// what it needs, and `sled` copies every value overwritten meanwhile into memory.
+    /// Takes a snapshot, which later batches do not change. Drop it soon: the engine retains old data while it exists, and `sled`
+    /// copies every overwritten value into memory.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] when the engine refuses.
+    /// [`StoreError::Broken`] if the engine fails.
     fn snapshot(&self) -> Result<Box<dyn View>, StoreError>;
 
-    /// Applies `batch` as a whole: visible when this returns, durable only after [`Store::sync`].
-    /// When two writes name one key, the later one counts.
+    /// Applies `batch` atomically. It is visible when this returns, but durable only after [`Store::sync`]. If two writes have the
+    /// same key, the later write wins.
     ///
     /// # Errors
-    /// Nothing was applied: [`StoreError::Poisoned`], [`StoreError::Full`], [`StoreError::KeyLength`],
-    /// [`StoreError::ValueTooLong`]. Any other error leaves the outcome open and poisons the store.
+    /// Nothing was applied after [`StoreError::Poisoned`], [`StoreError::Full`], [`StoreError::KeyLength`] or
+    /// [`StoreError::ValueTooLong`]. Any other error leaves the outcome unknown and poisons the store.
     fn apply(&self, batch: &[Write]) -> Result<(), StoreError>;
 
     /// Like [`Store::apply`], but the batch may use half of the reserve of disk space. The caller must keep the store from growing
@@ -222,41 +222,41 @@ pub trait Store: View + 'static {
         false
     }
 
-    /// Nobody reads the records of a family with `from <= key < to` any more: they may vanish at once, later or never,
-    /// and it costs less than deleting them. Not remembered over a restart. A second call with the same `from` takes
-    /// the place of the first; ranges that begin elsewhere must not overlap. Does not block on the disk.
+    /// Declares that a family's records with `from <= key < to` will never be read again. The engine may drop them at any time or
+    /// never, which is cheaper than deleting them. The range does not survive a restart. A second call with the same `from`
+    /// replaces the first, and other ranges must not overlap. Does not block on the disk.
     ///
-    /// `fjall` leaves them out of its next compactions; `sled` keeps them.
+    /// `fjall` drops the records in its next compactions, and `sled` keeps them.
     fn forget(&self, family: Family, from: Bytes, to: Bytes);
 
-    /// Records are written in this format from now on, one that this process reads ([`crate::format`]); the oldest until
-    /// it is said. Those that are there stay as they are.
+    /// Sets the format of new records, which must be a format that this process reads ([`crate::format`]). The default is the
+    /// oldest format. Existing records do not change.
     fn write_format(&self, format: u8);
 
-    /// Whether there is space for a batch of `bytes` beside the reserve. Writes nothing.
+    /// Checks that the disk has space for a batch of `bytes` in addition to the reserve. Writes nothing.
     ///
     /// # Errors
-    /// [`StoreError::Full`]; [`StoreError::Io`] when the system does not tell.
+    /// [`StoreError::Full`], or [`StoreError::Io`] if the operating system cannot report the free space.
     fn room_for(&self, bytes: u64) -> Result<(), StoreError>;
 
     /// Returns when everything applied before the call is on stable storage. Blocks for as long as the
     /// disk takes.
     ///
     /// # Errors
-    /// [`StoreError::Poisoned`], and any error of the engine, which poisons the store: what was applied
-    /// since the last successful sync may be gone, and no later call can tell. Reads go on.
+    /// [`StoreError::Poisoned`], or an error of the engine, which poisons the store. The batches since the last successful sync may
+    /// then be lost, and no later call can detect that. Reads continue.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// Writes a copy of the store as it is now into `dir`, which must be absent or empty: a store of the
-    /// same engine, durable when this returns. Takes time and space in proportion to the data.
+    /// Copies the current store into `dir`, which must be absent or empty. The copy uses the same engine, and is durable when this
+    /// returns. Takes time and space in proportion to the data.
     ///
     /// # Errors
-    /// [`StoreError::Unsupported`] from the memory engine; [`StoreError::NotAStore`] when `dir` holds
-    /// something; otherwise as reading, opening and writing a store.
+    /// [`StoreError::Unsupported`] from the memory engine; [`StoreError::NotAStore`] if `dir` is not empty; and any error from
+    /// reading, opening or writing a store.
     fn checkpoint(&self, dir: &Path) -> Result<(), StoreError>;
 
-    /// Compacts: gives back the space of overwritten and deleted values, soon. Takes long; call it rarely and
-    /// not on the commit thread. A no-op where the engine can not.
+    /// Compacts the store, so that the space of overwritten and deleted values is freed soon. This is slow, so call it rarely and
+    /// not on the commit thread. Does nothing if the engine cannot compact on request.
     ///
     /// # Errors
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
@@ -297,12 +297,12 @@ pub trait Store: View + 'static {
         })
     }
 
-    /// About how many bytes [`Store::maintain`] would go through: the engine's files without its journal.
+    /// About how many bytes [`Store::maintain`] would read: the engine's files without its journal.
     fn table_bytes(&self) -> u64 {
         self.stats().disk_bytes
     }
 
-    /// What the store costs at the moment.
+    /// The store's current resource usage.
     fn stats(&self) -> Stats;
 }
 
@@ -311,28 +311,28 @@ pub(crate) fn untouchable(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2
 }
 
-/// What a store costs.
+/// The resource usage of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stats {
     /// Bytes the engine's files take on disk (allocated, not apparent size); 0 in memory.
     pub disk_bytes: u64,
-    /// Keys and values applied since the store was opened, bytes.
+    /// The bytes of keys and values applied since the store was opened.
     pub written_bytes: u64,
-    /// Bytes of caches and write buffers, where the engine tells.
+    /// Bytes of caches and write buffers, if the engine reports them.
     pub memory_bytes: Option<u64>,
-    /// Whether writes are refused until the store is opened again.
+    /// Whether writes are rejected until the store is reopened.
     pub poisoned: bool,
 }
 
-/// Which engine keeps the bytes.
+/// A storage engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 pub enum Engine {
     /// A log-structured merge tree with a journal. The default: it lost nothing in any test.
     #[default]
     Fjall,
-    /// A log-structured B-tree, with the syncs it leaves out added.
+    /// A log-structured B-tree. The adapter adds the syncs that the engine omits.
     Sled,
-    /// Nothing is kept over a restart. For tests.
+    /// An engine for tests, which keeps nothing across a restart.
     Memory,
 }
 
@@ -340,7 +340,7 @@ impl Engine {
     /// All engines.
     pub const ALL: [Engine; 3] = [Engine::Fjall, Engine::Sled, Engine::Memory];
 
-    /// Whether it puts old records under new data keys when it merges its files.
+    /// Whether compaction re-encrypts old records with new data keys.
     pub(crate) fn rewrites(self) -> bool {
         self == Engine::Fjall
     }
@@ -361,7 +361,7 @@ impl fmt::Display for Engine {
     }
 }
 
-/// A name that is no engine.
+/// The error for an unknown engine name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("unknown engine {0:?}: expected fjall, sled or memory")]
 pub struct UnknownEngine(String);
@@ -377,14 +377,14 @@ impl FromStr for Engine {
     }
 }
 
-/// How to open a store.
+/// The options for opening a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
     /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers, about 40 MiB, come on top.
     pub cache_bytes: u64,
-    /// Free disk space below which writes are refused, bytes. Engines need it for their own
-    /// flushes and compaction; most of them do not survive running out of space in the middle of one. [`Store::housekeep`] raises
-    /// the reserve if the engine's compactions need more.
+    /// The free disk space below which writes are rejected, in bytes. Engines need this space for flushes and compactions, and most
+    /// do not survive running out of space during one. [`Store::housekeep`] raises the reserve if the engine's compactions need
+    /// more.
     pub reserve_bytes: u64,
 }
 
@@ -397,19 +397,19 @@ impl Default for Options {
     }
 }
 
-/// Opens the store in `dir`, creating it when there is none. `dir` is not looked at by the memory engine.
+/// Opens the store in `dir`, or creates it if there is none. The memory engine ignores `dir`.
 ///
-/// Never panics, whatever the files hold. Does not read all records: that is [`verify::verify`].
+/// Never panics, whatever the files contain. Does not read all records; use [`verify::verify`] for that.
 ///
 /// # Errors
 /// [`StoreError::InUse`], [`StoreError::WrongEngine`], [`StoreError::NewerFormat`], [`StoreError::OlderFormat`],
-/// [`StoreError::NotAStore`]; [`StoreError::Broken`] when the engine finds its files damaged;
-/// [`StoreError::Io`]. The files are left as they were, but for what the engine's own recovery does.
+/// [`StoreError::NotAStore`] or [`StoreError::Io`]; [`StoreError::Broken`] if the engine finds its files damaged. Only the engine's
+/// own recovery may have changed the files.
 pub fn open(engine: Engine, dir: &Path, options: Options) -> Result<Arc<dyn Store>, StoreError> {
     open_with(engine, dir, options, None)
 }
 
-/// As [`open`], for records that are encrypted under these keys.
+/// Like [`open`], but encrypts records with these keys.
 pub(crate) fn open_with(
     engine: Engine,
     dir: &Path,

@@ -59,7 +59,7 @@ use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output;
 
-/// Durable puts use up to a fifth less CPU time with jemalloc than with the system allocator (`docs/internals/benchmarks.md`).
+/// Durable puts use less CPU time with jemalloc than with the system allocator (`docs/internals/benchmarks.md`).
 #[cfg(all(feature = "jemalloc", target_arch = "x86_64"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

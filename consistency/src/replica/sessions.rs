@@ -89,12 +89,12 @@ use crate::key::{NodeId, ShardId};
 use super::peer::Peer;
 use super::pending::JobId;
 
-/// Who waits for the writes of others, and the heartbeats that tell of those.
+/// The requests that wait for other nodes' writes, and the state of the heartbeats that report those writes.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     /// The requests that wait for entries or closed timestamps.
     waiting: waiters::Waiters,
-    /// Requests forwarded, and to whom: our number for it is the job's.
+    /// The node to which each forwarded request was sent. The job ID identifies the request in messages.
     forwarded: BTreeMap<JobId, NodeId>,
     /// Whether this node rejects forwarded requests because it is shutting down.
     is_shutting_down: bool,
@@ -102,15 +102,15 @@ pub(super) struct Sessions {
     rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::VouchedTimestamps,
-    /// Whether anybody waits for changes here.
+    /// Whether a change stream is being read on this node.
     listens: bool,
     next_ping: u64,
-    /// When the heartbeat timer is set for.
+    /// When the heartbeat timer fires.
     heartbeat_due: Duration,
 }
 
 impl Sessions {
-    /// At a start, whose heartbeats are numbered above this.
+    /// Creates the state at startup. Heartbeats are numbered above `first_number`.
     pub(super) fn new(first_number: u64) -> Sessions {
         Sessions {
             next_ping: first_number,
@@ -118,22 +118,22 @@ impl Sessions {
         }
     }
 
-    /// The number of the newest heartbeat made: what changes now is told by those behind it.
+    /// The number of the newest heartbeat. Only later heartbeats report a change that happens now.
     pub(super) fn newest_ping(&self) -> u64 {
         self.next_ping
     }
 
-    /// Whether anybody waits for changes.
+    /// Whether a change stream is being read on this node.
     pub(super) fn listens(&self) -> bool {
         self.listens
     }
 
-    /// How many requests wait.
+    /// The number of waiting requests.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// A job of a shard has ended.
+    /// Removes the state of a finished job.
     pub(super) fn forget(&mut self, shard: ShardId, id: JobId) {
         self.forwarded.remove(&id);
         self.waiting.remove(shard, id);

@@ -1,7 +1,7 @@
 //! Heals a store that has damaged tables, before the replica is opened.
 //!
-//! A damaged table is replaced by a table of its intact records. The node then gives up what the lost blocks may have held, and
-//! recovers it from its peers (`heal/remedy.rs`).
+//! A damaged table is replaced by a table of its intact records. The node then discards the data that the lost blocks may have
+//! affected, and recovers it from its peers (`heal/remedy.rs`).
 //!
 //! # Steps
 //!
@@ -14,7 +14,7 @@
 //!
 //! # When a node heals
 //!
-//! A node that gives up shards cannot vote until all other replicas have responded, and too many such nodes at once make a shard
+//! A node that discards shards cannot vote until all other replicas have responded, and too many such nodes at once make a shard
 //! unrecoverable. A node that can still serve therefore starts with its damage, and heals when its peers are healthy
 //! (`service/admin/healing.rs`).
 
@@ -147,7 +147,7 @@ fn request_merge(aside: &Path) -> Result<(), OpenError> {
     written.map_err(io_error("writing in", aside))
 }
 
-/// Gives up the damaged parts of a store whose tables are replaced. `has_peers` says that healthy peers have the data.
+/// Discards the damaged parts of a store whose tables are replaced. `has_peers` is true if healthy peers have the data.
 pub(super) fn finish(
     plan: Plan<'_>,
     keys: Keys<'_>,

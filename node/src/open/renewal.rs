@@ -31,17 +31,17 @@ use crate::store::overlay::{Overlay, Pending};
 
 const FILE: &str = "renewal";
 
-/// What the file says.
+/// The contents of the renewal file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Renewal {
-    /// Because of which eviction.
+    /// The eviction that made the store outdated.
     pub(crate) eviction: Eviction,
-    /// With what the new store begins.
+    /// The initial records of the new store.
     pub(super) records: Vec<Write>,
 }
 
 impl Renewal {
-    /// Writes down what outlives a store to which nothing is written any more. From then on the node begins anew.
+    /// Writes the renewal file from a store that receives no further writes. The next startup then creates a new store.
     pub(crate) fn begin(
         dir: &Path,
         store: &dyn Store,
@@ -69,13 +69,13 @@ impl Renewal {
         replace_file(&path, &content).map_err(io_error("writing", &path))
     }
 
-    /// What the next store has to begin with, if the present one is outdated.
+    /// Reads the pending renewal, if the current store is outdated.
     pub(super) fn awaiting(plan: Plan<'_>) -> Result<Option<Renewal>, OpenError> {
         let path = plan.dir.join(FILE);
         match Renewal::read(&path).map_err(io_error("reading", &path))? {
             Some(Ok(renewal)) => Ok(Some(renewal)),
             None => Ok(None),
-            // Its peers tell again what it has to do.
+            // The peers will report the eviction again.
             Some(Err(_)) if plan.rebuild => {
                 let removed = fs::remove_file(&path);
                 removed.map_err(io_error("removing", &path)).map(|()| None)
@@ -87,7 +87,7 @@ impl Renewal {
         }
     }
 
-    /// The file's content, if there is one.
+    /// Reads the file, if it exists.
     pub(crate) fn read(path: &Path) -> io::Result<Option<Result<Renewal, Unreadable>>> {
         match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -95,10 +95,10 @@ impl Renewal {
         }
     }
 
-    /// The new store stands: the next start takes it as it is.
+    /// Marks the new store as complete, so that the next startup uses it as it is.
     pub(super) fn finish(&self, plan: Plan<'_>) -> Result<(), OpenError> {
         let (file, aside) = (plan.dir.join(FILE), self.aside(plan));
-        // Not a second time, when a disk was lost or put back since; and not from a store in memory.
+        // Do not merge again after a disk was lost or restored, and do not merge from an in-memory store.
         let is_new = exists(&aside)? && !exists(&aside.join(MERGED))?;
         let done = match is_new {
             true => fs::rename(&file, aside.join(LATE)).and_then(|()| sync_names(&aside)),
@@ -114,13 +114,13 @@ impl Renewal {
     }
 }
 
-/// The name of the file beside an outdated store whose rows have to be merged in.
+/// The name of the file that marks an outdated store whose rows remain to be merged.
 pub(crate) const LATE: &str = "late";
 
-/// What it is called when that was done.
+/// The name of that file after the merge.
 pub(crate) const MERGED: &str = "merged";
 
-/// With what the names of the directories of outdated stores begin.
+/// The prefix of the directories that keep outdated stores.
 pub(crate) const OUTDATED: &str = "outdated-";
 
 /// The directories of old stores that hold rows to be merged in, oldest first.
@@ -140,7 +140,7 @@ pub(crate) fn old_stores(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(stores)
 }
 
-/// The file does not hold what was written.
+/// The renewal file is damaged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unreadable;
 

@@ -1,4 +1,4 @@
-//! What the opener makes of each state of a data directory.
+//! Tests of opening a data directory in each possible state.
 
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
@@ -20,7 +20,7 @@ use super::*;
 use crate::configuration;
 use crate::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
 
-/// As the node does, and never told to stop.
+/// Opens a node without ever requesting a stop.
 fn open(plan: Plan<'_>) -> Result<Node, OpenError> {
     super::open(plan, &AtomicBool::new(false))
 }
@@ -84,7 +84,7 @@ impl Fixture {
         }
     }
 
-    /// The one of the two nodes that holds the keyspace's one shard.
+    /// The node, out of two, that holds the keyspace's only shard.
     fn holder(&self) -> NodeId {
         let topology = self.names.topology();
         let shard = topology.shards().next().unwrap();
@@ -102,7 +102,7 @@ impl Fixture {
         })
     }
 
-    /// A refusal before left everything as it was.
+    /// Asserts that a failed open has changed nothing.
     fn same_as_before(&self, before: &Identity) {
         let node = self.open().unwrap();
         assert!(!node.opened.lost);
@@ -113,7 +113,7 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
-    /// An earlier start that wrote something and ended well.
+    /// Opens the node, writes a row, and closes the node cleanly.
     fn used(&self) -> Identity {
         let mut node = self.open().unwrap();
         write(&mut node);
@@ -126,7 +126,7 @@ fn write(node: &mut Node) {
     let mut effects = Vec::new();
     let nothing = Pending::default();
     let now = Now {
-        // A start whose clock is far from that of the store waits a moment for what others say.
+        // If the clock is far from the store's clock at startup, writes briefly wait for the peers' clocks.
         monotonic: crate::driver::now().monotonic + std::time::Duration::from_secs(10),
         wall_ms: 1_800_000_000_000,
     };
@@ -175,7 +175,7 @@ fn a_clean_restart_keeps_the_incarnation_and_counts_a_start() {
 }
 
 #[test]
-fn two_processes_can_not_have_one_directory() {
+fn two_processes_cannot_share_a_directory() {
     let fixture = Fixture::new();
     let _node = fixture.open().unwrap();
     let text = refusal(fixture.open());
@@ -183,7 +183,7 @@ fn two_processes_can_not_have_one_directory() {
 }
 
 #[test]
-fn somebody_elses_directory_is_refused_even_with_rebuild() {
+fn another_nodes_directory_is_rejected_even_with_rebuild() {
     let fixture = Fixture::new();
     fixture.used();
     let other = Plan {
@@ -197,7 +197,7 @@ fn somebody_elses_directory_is_refused_even_with_rebuild() {
 }
 
 #[test]
-fn a_shortened_store_is_refused_and_rebuilt_when_told_to() {
+fn a_truncated_store_is_rejected_and_rebuilt_on_request() {
     let fixture = Fixture::new();
     let before = fixture.used();
     let mut sequence = SequenceFile::open(&fixture.path("sequence")).unwrap();
@@ -227,7 +227,7 @@ const EVICTION: Eviction = Eviction {
     known: Hlc(7),
 };
 
-/// A node that has heard that its region was evicted, and stopped.
+/// Prepares a node that has learned of its region's eviction and has stopped.
 fn evicted(fixture: &Fixture) -> Identity {
     fixture.used();
     let node = fixture.open().unwrap();
@@ -251,7 +251,7 @@ fn is_renewed(fixture: &Fixture, node: &Node, before: &Identity) {
 }
 
 #[test]
-fn an_outdated_store_is_put_aside_and_outlived_by_some_records() {
+fn an_outdated_store_is_set_aside_and_some_records_are_carried_over() {
     let fixture = Fixture::new();
     let before = evicted(&fixture);
     let node = fixture.open().unwrap();
@@ -262,7 +262,7 @@ fn an_outdated_store_is_put_aside_and_outlived_by_some_records() {
 }
 
 #[test]
-fn a_crash_while_a_node_begins_anew_leads_back_there() {
+fn a_renewal_resumes_after_a_crash() {
     let fixture = Fixture::new();
     let before = evicted(&fixture);
     let aside = fixture.path("outdated-77");
@@ -271,13 +271,13 @@ fn a_crash_while_a_node_begins_anew_leads_back_there() {
     let node = fixture.open().unwrap();
     is_renewed(&fixture, &node, &before);
     drop(node);
-    // All was done but the last step.
+    // Simulate a crash before the last step.
     fs::rename(aside.join("late"), fixture.path("renewal")).unwrap();
     is_renewed(&fixture, &fixture.open().unwrap(), &before);
 }
 
 #[test]
-fn a_new_store_is_begun_wherever_the_first_version_was_cut_off() {
+fn a_renewal_by_the_first_release_resumes_after_a_crash_at_any_step() {
     // That version moved the old store away before it wrote the identity.
     for steps in 1..=5 {
         let fixture = Fixture::new();
@@ -298,7 +298,7 @@ fn a_new_store_is_begun_wherever_the_first_version_was_cut_off() {
 }
 
 #[test]
-fn a_store_that_begins_under_the_configuration_of_the_peers_has_a_new_incarnation() {
+fn a_store_created_with_the_peers_configuration_has_a_new_incarnation() {
     let fixture = Fixture::new();
     let node = fixture.open().unwrap();
     let offered = Configuration::of_files(Arc::clone(fixture.names.topology()));
@@ -311,7 +311,7 @@ fn a_store_that_begins_under_the_configuration_of_the_peers_has_a_new_incarnatio
 }
 
 #[test]
-fn a_damaged_note_of_what_outlives_a_store_is_refused() {
+fn a_damaged_renewal_file_is_rejected() {
     let fixture = Fixture::new();
     evicted(&fixture);
     fs::write(fixture.path("renewal"), b"nothing of this").unwrap();
@@ -321,7 +321,7 @@ fn a_damaged_note_of_what_outlives_a_store_is_refused() {
 }
 
 #[test]
-fn a_store_that_is_gone_is_a_loss() {
+fn a_missing_store_counts_as_data_loss() {
     let fixture = Fixture::new();
     let before = fixture.used();
     fs::remove_dir_all(fixture.path("store")).unwrap();
@@ -331,7 +331,7 @@ fn a_store_that_is_gone_is_a_loss() {
 }
 
 #[test]
-fn a_damaged_file_of_the_engine_is_refused() {
+fn a_damaged_engine_file_is_rejected() {
     let fixture = Fixture::new();
     fixture.used();
     let journal = files_under(&fixture.path("store").join("current").join("db"))
@@ -357,7 +357,7 @@ fn files_under(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_missing_or_damaged_small_file_is_refused() {
+fn a_missing_or_damaged_metadata_file_is_rejected() {
     for name in ["sequence", "identity"] {
         for damage in [
             |path: &Path| fs::remove_file(path),
@@ -374,7 +374,7 @@ fn a_missing_or_damaged_small_file_is_refused() {
 }
 
 #[test]
-fn a_first_start_cut_off_anywhere_is_a_first_start_again() {
+fn an_interrupted_first_startup_is_repeated_as_a_first_startup() {
     let fixture = Fixture::new();
     let mut identity = fixture.used();
     identity.prepared = false;
@@ -385,7 +385,7 @@ fn a_first_start_cut_off_anywhere_is_a_first_start_again() {
 }
 
 #[test]
-fn memory_on_a_directory_with_a_store_is_refused_and_elsewhere_forgets() {
+fn the_memory_engine_rejects_an_existing_store_and_keeps_no_data() {
     let fixture = Fixture::new();
     let memory = |fixture: &Fixture| {
         open(Plan {
@@ -404,9 +404,9 @@ fn memory_on_a_directory_with_a_store_is_refused_and_elsewhere_forgets() {
 }
 
 #[test]
-fn a_path_that_can_not_be_looked_at_is_no_missing_store() {
+fn an_inaccessible_path_is_not_a_missing_store() {
     use std::os::unix::fs::symlink;
-    // Each leads nowhere that can be told: through a file, and in a circle.
+    // Neither path can be resolved: one leads through a file, and the other is a symlink loop.
     let through_a_file = |path: &Path| fs::write(path, b"a file");
     let in_a_circle = |path: &Path| symlink(path, path);
     for name in ["store", "store/current"] {
@@ -434,7 +434,7 @@ fn a_path_that_can_not_be_looked_at_is_no_missing_store() {
 }
 
 #[test]
-fn without_an_identity_a_path_that_can_not_be_looked_at_is_no_empty_directory() {
+fn an_inaccessible_path_without_an_identity_is_not_an_empty_directory() {
     let fixture = Fixture::new();
     fixture.used();
     for name in ["identity", "sequence"] {
@@ -447,7 +447,7 @@ fn without_an_identity_a_path_that_can_not_be_looked_at_is_no_empty_directory() 
     assert!(text.contains("nothing was changed"), "{text}");
 }
 
-/// A store of an earlier start with one more record in it.
+/// Prepares a used store with one additional record.
 fn with_record(fixture: &Fixture, value: Bytes) -> Identity {
     let mut node = fixture.open().unwrap();
     write(&mut node);
@@ -462,7 +462,7 @@ fn with_record(fixture: &Fixture, value: Bytes) -> Identity {
 }
 
 #[test]
-fn a_record_of_a_newer_version_is_refused_by_name_and_never_put_aside() {
+fn a_newer_record_is_reported_as_newer_and_never_quarantined() {
     let fixture = Fixture::new();
     let before = with_record(&fixture, Bytes::from_static(&[FORMAT + 1, 7, 7]));
     for refused in [fixture.open(), fixture.rebuild()] {
@@ -480,7 +480,7 @@ fn a_record_of_a_newer_version_is_refused_by_name_and_never_put_aside() {
 }
 
 #[test]
-fn an_opening_that_is_told_to_stop_stops_and_changes_nothing() {
+fn opening_stops_on_request_and_changes_nothing() {
     let fixture = Fixture::new();
     let before = fixture.used();
     let stop = AtomicBool::new(true);
@@ -505,7 +505,7 @@ mod mutants {
     use crate::mutant::breaking;
 
     #[test]
-    fn without_the_sequence_file_a_shortened_store_is_served() {
+    fn a_truncated_store_is_served_if_the_sequence_check_is_disabled() {
         let fixture = Fixture::new();
         fixture.used();
         let mut sequence = SequenceFile::open(&fixture.path("sequence")).unwrap();
@@ -516,7 +516,7 @@ mod mutants {
     }
 
     #[test]
-    fn without_the_look_at_everything_a_record_of_tomorrow_is_served() {
+    fn a_newer_record_is_served_if_verification_is_disabled() {
         let fixture = Fixture::new();
         let node = fixture.open().unwrap();
         let tomorrow = Write {
@@ -532,7 +532,7 @@ mod mutants {
     }
 
     #[test]
-    fn counted_starts_on_one_copy_have_one_number() {
+    fn start_numbers_repeat_on_a_copied_directory_if_they_are_counted() {
         let fixture = Fixture::new();
         let before = fixture.used();
         let path = fixture.path("identity");

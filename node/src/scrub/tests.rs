@@ -123,7 +123,7 @@ fn a_pass_resumes_at_its_shard_after_a_restart_and_saves_no_key() {
 }
 
 #[test]
-fn a_damaged_row_is_named_and_any_other_damage_needs_a_rebuild() {
+fn a_damaged_row_is_identified_and_any_other_damage_needs_a_rebuild() {
     let (store, bytes) = filled();
     let scrub = |family, fault| {
         let mut progress = Progress::default();

@@ -37,14 +37,13 @@ use crate::limits::{
 };
 use crate::metrics::Metrics;
 
-/// How long nothing is accepted after the system could not accept: as a rule for want of files.
+/// The pause after a failed `accept`, which usually means that file descriptors have run out.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// One in this many places of the HTTP listener is reserved for probes.
 const RESERVE_DIVISOR: usize = 16;
 
-/// When the system asks whether a silent connection's other end is still there: after a minute, then three
-/// times, ten seconds apart.
+/// The TCP keepalive settings: after a minute of silence, three probes ten seconds apart.
 fn probes() -> socket2::TcpKeepalive {
     socket2::TcpKeepalive::new()
         .with_time(Duration::from_secs(60))
@@ -61,8 +60,7 @@ pub(super) struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// As many as `files` open files allow: half of them for clients, a quarter for peers, the rest is left to the
-    /// store and the node's own links.
+    /// Divides a limit of `files` open files: half for clients, a quarter for peers, and the rest for the store and the node's own links.
     fn within(files: usize) -> ConnectionLimits {
         ConnectionLimits {
             clients: CLIENT_CONNECTIONS_MAX.min(files / 2),
@@ -71,7 +69,7 @@ impl ConnectionLimits {
         }
     }
 
-    /// Raises the process's limit of open files as far as it may, warns when that is little, and shares it out.
+    /// Raises the process's limit on open files as far as allowed, warns if it is still low, and divides it among the listeners.
     pub(super) fn claim() -> ConnectionLimits {
         let mut limit = getrlimit(Resource::Nofile);
         if limit.current != limit.maximum {
@@ -98,19 +96,19 @@ impl ConnectionLimits {
     }
 }
 
-/// A listener that accepts so many connections at once, and closes what comes beyond.
+/// A listener that limits its open connections, and closes any connection beyond the limit.
 pub(super) struct Bounded {
     listener: TcpListener,
-    /// For whom.
+    /// The listener's name in metrics and logs.
     name: &'static str,
     room: Arc<Semaphore>,
     /// The places that are used only while `room` has none.
     reserve: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     pause: Option<Pin<Box<Sleep>>>,
-    /// Where the cluster has certificates.
+    /// Set if the cluster has certificates.
     entrance: Option<Entrance>,
-    /// Those that are proving who they are.
+    /// The handshakes in progress.
     entering: JoinSet<Option<(Connection, SocketAddr)>>,
 }
 
@@ -118,7 +116,7 @@ impl Bounded {
     /// Takes over a bound listener. Must be called on a runtime.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system cannot configure or register the socket.
     pub(super) fn new(
         listener: std::net::TcpListener,
         name: &'static str,
@@ -145,7 +143,7 @@ impl Bounded {
         self
     }
 
-    /// The next connection there is room for.
+    /// Accepts the next connection that is within the limit.
     fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
         loop {
             while let Poll::Ready(Some(entered)) = self.entering.poll_join_next(context) {
@@ -163,9 +161,9 @@ impl Bounded {
                         self.metrics.connection_refused(self.name);
                         continue;
                     };
-                    // Without it a reply may wait for the acknowledgement of the one before.
+                    // Otherwise a reply may wait for the TCP acknowledgement of the previous reply.
                     let _ = stream.set_nodelay(true);
-                    // A host that vanished must not keep its place, also before or between its requests.
+                    // A host that has vanished must not keep its place, even if it has no open request.
                     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&probes());
                     let Some(entrance) = self.entrance.clone() else {
                         let stream = Either::Left(stream);
@@ -174,7 +172,7 @@ impl Bounded {
                     };
                     self.entering.spawn(entrance.enter(stream, from, counted));
                 }
-                // The one that connected has gone already.
+                // The client has already disconnected.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     tracing::warn!(%error, listener = self.name, "cannot accept connections");
@@ -205,7 +203,7 @@ impl Bounded {
     }
 }
 
-/// Where whoever connects proves who it is.
+/// Authenticates new connections.
 #[derive(Clone)]
 pub(super) struct Entrance {
     pub(super) certs: Arc<Certs>,
@@ -213,7 +211,7 @@ pub(super) struct Entrance {
 }
 
 impl Entrance {
-    /// `None` for who does not get in.
+    /// Runs the handshake. Returns `None` if the connection is rejected.
     async fn enter(
         self,
         stream: TcpStream,
@@ -228,7 +226,7 @@ impl Entrance {
                     Either::Right(_) => "tls",
                 };
                 counted.metrics.handshake(counted.name, outcome);
-                // Who may do everything without a certificate, and is to get one.
+                // Count the clients that have full access without a certificate, because they still need to get one.
                 if shown.who == Who::Anybody {
                     counted.is_plain = true;
                     counted.metrics.plain_connections(counted.name, 1);
@@ -266,7 +264,7 @@ impl Entrance {
     }
 }
 
-/// What a TLS connection begins with: the type of a handshake record (RFC 8446, 5.1). No text does.
+/// The first byte of a TLS connection: the type of a handshake record (RFC 8446, 5.1). No text protocol starts with it.
 const TLS_BEGINS: [u8; 1] = [0x16];
 
 /// Plain text or TLS.
@@ -294,11 +292,11 @@ impl axum::serve::Listener for Bounded {
     }
 }
 
-/// A place among the connections, given back when it is dropped.
+/// A slot in the connection limit. Dropping it frees the slot.
 struct Counted {
     name: &'static str,
     metrics: Arc<Metrics>,
-    /// Plain text where there are certificates.
+    /// Whether the connection uses plain text although the cluster has certificates.
     is_plain: bool,
     /// For a place in the reserve, the end of the connection. An idle client must not keep such a place.
     expiry: Option<Pin<Box<Sleep>>>,
@@ -341,7 +339,7 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    /// Every call on the connection has it.
+    /// Every call on the connection receives these credentials.
     type ConnectInfo = Credentials;
 
     fn connect_info(&self) -> Credentials {
@@ -422,7 +420,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_connection_too_many_is_closed_and_its_place_comes_back() {
+    async fn a_connection_over_the_limit_is_closed_and_freed_slots_are_reused() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
@@ -437,7 +435,7 @@ mod tests {
             _ = bounded.next() => panic!("there was no room"),
             read = second.read(&mut byte) => read,
         };
-        // Closed in order or reset: either way nobody waits.
+        // Either a clean close or a reset is fine, because neither leaves the client waiting.
         assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
         first.write_all(b"x").await.unwrap();
         served.read_exact(&mut byte).await.unwrap();
@@ -479,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn few_files_leave_some_for_the_store() {
+    fn a_low_file_limit_leaves_files_for_the_store() {
         let all = ConnectionLimits {
             clients: CLIENT_CONNECTIONS_MAX,
             peers: PEER_CONNECTIONS_MAX,
@@ -493,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_deployed_may_open_enough_files() {
+    fn deployment_files_allow_enough_open_files() {
         let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
         for (file, name) in [
             ("compose.yaml", "nofile: "),
@@ -506,10 +504,10 @@ mod tests {
         }
     }
 
-    /// Set in the process whose limit is lowered.
+    /// The environment variable that marks the child process with the lowered limit.
     const LOWERED: &str = "HANSA_TEST_LOWERED";
 
-    /// In a process of its own: the limit is the whole process's, and other tests need files.
+    /// Runs in a child process, because the limit applies to the whole process and other tests need files.
     #[test]
     fn the_limit_of_open_files_is_raised() {
         if std::env::var_os(LOWERED).is_none() {

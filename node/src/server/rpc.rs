@@ -35,26 +35,26 @@ use crate::metrics::{self, Metrics};
 use crate::service::Edge;
 use crate::settings::{HttpSettings, Settings};
 
-/// How long the last refusals may take to leave.
+/// How long shutdown waits for the last error replies to be sent.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);
 
-/// How long tasks may take to notice that the runtime ends.
+/// How long shutdown waits for the runtime's tasks to end.
 const END_WITHIN: Duration = Duration::from_secs(1);
 
-/// Threads of the runtime, at most: one less than there are processors, because the driver's threads need one.
+/// The maximum number of worker threads. The runtime also leaves one CPU core free for the driver's threads.
 const WORKERS_MAX: usize = 8;
 
-/// The runtime and what was started on it. Dropped, everything on it ends at once.
+/// The runtime and its servers. Dropping it ends all of its tasks immediately.
 pub(super) struct Rpc {
     runtime: Option<Runtime>,
     handle: Handle,
     servers: JoinSet<()>,
     room: ConnectionLimits,
-    /// `true` = accept nothing any more.
+    /// Set to `true` to stop accepting connections.
     stopping: watch::Sender<bool>,
 }
 
-/// Health, and who keeps it up to date.
+/// The gRPC health status, and the task that updates it.
 pub(super) struct Health {
     edge: Arc<Edge>,
     reporter: Arc<Reporter>,
@@ -62,7 +62,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Says NOT_SERVING from now on.
+    /// Reports `NOT_SERVING` from now on.
     pub(super) async fn stop(mut self) {
         self.edge.begin_to_stop();
         self.keeping.shutdown().await;
@@ -70,7 +70,7 @@ impl Health {
     }
 }
 
-/// Console and gateway, where they may be served.
+/// The routes of the console and the HTTP gateway, or no routes if the settings do not allow them on this address.
 fn pages(
     settings: &Settings,
     allowed: &HttpSettings,
@@ -83,7 +83,7 @@ fn pages(
     }
 }
 
-/// The same services, which tell a browser where to go.
+/// Adds a response that directs a browser to the correct address.
 fn explaining(routes: Routes) -> Routes {
     let router = routes.into_axum_router();
     Routes::from(router.layer(from_fn(http::hints::only_grpc)))
@@ -96,14 +96,14 @@ fn undescribed(error: impl Into<Box<dyn Error + Send + Sync>>) -> ServeError {
 impl Drop for Rpc {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // A plain drop would block, which an async context must not.
+            // A plain drop would block, which is not allowed in an async context.
             runtime.shutdown_background();
         }
     }
 }
 
-/// A busy worker looks at its sockets after so many tasks (tokio's `Builder::event_interval`). With the usual 61, each the turn of a
-/// full Pipe, a modest client's request lay unread for a tenth of a second.
+/// A busy worker polls its sockets after this many tasks (tokio's `Builder::event_interval`). With the default of 61 and tasks that
+/// each serve a full Pipe, a light client's request can stay unread for a tenth of a second.
 const TASKS_BETWEEN_LOOKS: u32 = 8;
 
 impl Rpc {
@@ -128,7 +128,7 @@ impl Rpc {
         &self.handle
     }
 
-    /// Starts to answer: peers first, then clients, then metrics.
+    /// Starts the servers: first for peers, then for clients, then for metrics.
     pub(super) async fn serve(
         &mut self,
         listeners: Listeners,
@@ -187,7 +187,7 @@ impl Rpc {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(streams)
-            // Else whoever gives up more than 20 calls at once, as at a common deadline, loses the connection and all others on it.
+            // Otherwise a client that cancels more than 20 calls at once, as at a shared deadline, loses the connection and all its calls.
             .http2_max_pending_accept_reset_streams(Some(streams as usize))
             .accept_http1(true)
             .add_routes(explaining(routes))
@@ -215,16 +215,16 @@ impl Rpc {
         self.servers.spawn_on(logged, &self.handle);
     }
 
-    /// Done when nothing more is to be accepted.
+    /// Completes when the servers must stop accepting connections.
     fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.stopping.subscribe();
         async move {
-            // An error means that the sender is gone, and with it the node.
+            // An error means that the sender was dropped, so the node has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         }
     }
 
-    /// Returns when one of the servers has ended, which none does by itself.
+    /// Returns when one of the servers has ended, which happens only after a failure.
     pub(super) async fn ended(&mut self) {
         self.servers.join_next().await;
     }
@@ -234,13 +234,13 @@ impl Rpc {
         self.stopping.send_replace(true);
     }
 
-    /// Cuts every connection that is left.
+    /// Closes all remaining connections.
     pub(super) async fn stop(mut self) {
         let closed = async { while self.servers.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(LAST_WORDS_WITHIN, closed).await;
         if let Some(runtime) = self.runtime.take() {
             let ending = tokio::task::spawn_blocking(|| runtime.shutdown_timeout(END_WITHIN));
-            // Only a panic in the shutdown itself is an error, and then it has ended, too.
+            // This fails only if the shutdown itself panics, and the runtime has then ended too.
             let _ = ending.await;
         }
     }

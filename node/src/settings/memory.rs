@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_the_machines_without_a_lower_limit() {
+    fn memory_is_the_machine_total_without_a_lower_limit() {
         assert_eq!(available("", "", &[]), Some(MACHINE));
         for limit in ["max\n", "9223372036854771712\n"] {
             assert_eq!(

@@ -32,19 +32,19 @@ enum Kept {
 
 /// A [`Store`] over a raw engine.
 pub(super) struct Checked<R> {
-    // Dropped in this order: the engine closes its files before the lock is given up.
+    // Fields drop in this order, so the engine closes its files before the lock is released.
     raw: R,
-    /// `None` for a store that lies nowhere. Snapshots share the lock.
+    /// `None` for an in-memory store. Snapshots share the lock.
     directory: Option<Arc<Directory>>,
     engine: Engine,
     options: Options,
-    /// Where records are encrypted.
+    /// The data keys, if records are encrypted.
     keys: Option<Arc<Keyring>>,
     /// Set once, by the first failed batch or sync.
     poison: OnceLock<String>,
-    /// In which records are written.
+    /// The format of new records.
     format: AtomicU8,
-    /// Keys and values applied.
+    /// The bytes of keys and values applied.
     written_bytes: AtomicU64,
     /// The free disk space and the reserve at the last check.
     free_bytes: AtomicU64,
@@ -84,7 +84,7 @@ impl<R: RawStore> Checked<R> {
         }
     }
 
-    /// Lets no further write pass when `outcome` is a failure.
+    /// Rejects all further writes if `outcome` is a failure.
     fn poison_on_failure(
         &self,
         what: &str,

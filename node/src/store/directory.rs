@@ -12,19 +12,19 @@ use super::{Engine, StoreError};
 use crate::disk::DiskSpace;
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// The version of the directory's layout, of the keys under which records stand, and of the use of the engine made by
-/// its adapter. Versions before 0.1.0 wrote format 1, which nothing reads.
+/// The version of the directory's layout, the record keys, and the adapter's use of the engine. Versions before 0.1.0 wrote format
+/// 1, which no release reads.
 const FORMAT: u32 = 4;
 
 const TITLE: &str = "hansa store";
 
-/// The note of a failure, beside the store.
+/// The marker file that records a failed write or sync.
 const FAILED: &str = "failed";
 
-/// Read and written at once.
+/// Files are rewritten in pieces of this many bytes.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// An opened and locked directory that holds a whole store. The lock ends with this value.
+/// A locked directory that holds a complete store. Dropping this value releases the lock.
 #[derive(Debug)]
 pub(super) struct Directory {
     dir: PathBuf,
@@ -32,8 +32,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Locks `dir`, and checks that it holds a store of `engine`; makes one with `create` when there is none.
-    /// `create` makes the engine's files in the path it is given and has closed them when it returns.
+    /// Locks `dir`, and checks that it holds a store of `engine`. If there is no store, calls `create`, which must create the
+    /// engine's files in the given path and close them before it returns.
     pub(super) fn open(
         dir: &Path,
         engine: Engine,
@@ -60,19 +60,19 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Where the engine's files are.
+    /// The directory of the engine's files.
     pub(super) fn db(&self) -> PathBuf {
         db_of(&self.dir)
     }
 
-    /// Bytes on disk of the engine's files, as allocated. Files that vanish while being counted count 0.
+    /// The allocated size of the engine's files, in bytes. Files that are deleted during the count are skipped.
     pub(super) fn disk_bytes(&self) -> u64 {
         allocated(&self.db()).unwrap_or(0)
     }
 
-    /// Notes that a write or a sync failed. After that the system goes on to show what the disk never got, to later processes too,
-    /// and takes it for written: a restart would believe in it until the power goes. The note need not be durable, since that ends
-    /// with it.
+    /// Records that a write or sync has failed. The page cache then keeps serving data that never reached the disk, even to later
+    /// processes, so a restarted node would trust that data until the next power loss. The marker need not be durable, because a
+    /// power loss also clears the page cache.
     pub(super) fn note_failure(&self) {
         if let Err(error) = File::create(self.dir.join(FAILED)) {
             tracing::warn!(%error, "cannot record the disk failure in the data directory; reboot the machine before you \
@@ -80,8 +80,8 @@ impl Directory {
         }
     }
 
-    /// After a failure, writes once more what the files hold to which the engine has been writing. Those further down are written once
-    /// and used when they are synced.
+    /// After a failure, rewrites the files that the engine was appending to. Files in subdirectories need no rewrite, because they
+    /// are written once and used only after a sync.
     fn write_again(&self) -> io::Result<()> {
         let note = self.dir.join(FAILED);
         if !fs::exists(&note)? {
@@ -96,7 +96,7 @@ impl Directory {
         fs::remove_file(note)
     }
 
-    /// Free bytes of the file system, for whoever runs this process.
+    /// The free bytes of the file system that this process may use.
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
         Ok(DiskSpace::of(&self.dir)?.free_bytes)
     }
@@ -112,7 +112,7 @@ pub(crate) fn has_failed(dir: &Path) -> bool {
     dir.join(FAILED).exists()
 }
 
-/// Writes over a file what it holds, and syncs it.
+/// Overwrites a file with its own contents, and syncs it.
 fn rewrite(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let (mut piece, mut at) = (vec![0; PIECE_BYTES], 0);
@@ -159,15 +159,15 @@ fn finish(creating: &Path, current: &Path) -> io::Result<()> {
     }
     sync_tree(creating)?;
     fs::rename(creating, current)?;
-    // `current` has a parent, the directory, and that has one too unless it is the root.
+    // Sync the parent of `current`, and also that directory's parent unless it is the root.
     for dir in current.ancestors().skip(1).take(2) {
         sync_names(dir)?;
     }
     Ok(())
 }
 
-/// Makes a directory and all that leads to it; when this returns, the names of those that were missing are durable.
-/// A directory that only the page cache knows is gone after a power cut, with everything that was synced in it.
+/// Creates a directory and its missing ancestors, and makes their names durable. A directory that is only in the page cache
+/// disappears in a power loss, together with all files that were synced in it.
 pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
     let missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let made: Vec<&Path> = path.ancestors().take_while(missing).collect();
@@ -181,7 +181,8 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces a file as a whole: written beside, synced, renamed, and its name made durable. After an error the old one is there.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory. A failed write leaves the
+/// old file in place.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("creating");
     let mut file = File::create(&beside)?;
@@ -191,14 +192,13 @@ pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_names)
 }
 
-/// Makes the names in a directory durable. The name of a relative directory's parent is empty: it is the working
-/// directory.
+/// Makes the entries of a directory durable. An empty path, as the parent of a relative path, means the working directory.
 pub(crate) fn sync_names(dir: &Path) -> io::Result<()> {
     let empty = dir.as_os_str().is_empty();
     File::open(if empty { Path::new(".") } else { dir })?.sync_all()
 }
 
-/// Syncs every file and directory under `path`: engines do not all sync the directories they make.
+/// Syncs every file and directory under `path`, because some engines do not sync the directories that they create.
 fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -216,7 +216,7 @@ fn allocated(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        // A file that a compaction removed meanwhile takes no space any more.
+        // A compaction may have deleted the file in the meantime.
         let Ok(metadata) = entry.metadata() else {
             continue;
         };

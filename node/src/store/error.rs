@@ -8,102 +8,101 @@ use rustix::io::Errno;
 
 use super::Engine;
 
-/// What was being done when a key was missing.
+/// The operation that errors about a missing encryption key report.
 const NO_KEY: &str = "encryption at rest";
 
-/// Why a store refused or failed. No message holds a key or a value.
+/// An error of a store. No message contains a key or a value.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system refused.
+    /// A call to the operating system failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A record is there but its checksum does not hold. Other records are not concerned.
+    /// A record fails its checksum. Other records are not affected.
     #[error(transparent)]
     Damaged(#[from] Damaged),
-    /// An earlier sync or batch failed, so the store's files may be behind what was applied.
-    /// Writes are refused until the store is opened again; reads go on.
+    /// An earlier sync or batch failed, so the store's files may lack applied batches. Writes are rejected until the store is
+    /// reopened. Reads continue.
     #[error("the store rejects writes until it is reopened, because of an earlier error: {cause}")]
     Poisoned {
-        /// The failure that came first.
+        /// The first failure.
         cause: String,
     },
-    /// Free disk space is below the reserve. Nothing was applied. Writes are taken again
-    /// as soon as there is space.
+    /// Free disk space is below the reserve. Nothing was applied. Writes are accepted again as soon as there is space.
     #[error("the disk is full: {free} bytes free, {needed} bytes needed")]
     Full {
         /// Free bytes on the store's file system.
         free: u64,
-        /// The reserve, and what the batch takes.
+        /// The reserve plus the size of the batch, in bytes.
         needed: u64,
     },
     /// Another process, or another part of this one, has the directory open.
     #[error("the store in {} is in use; only one node can open a store at a time", dir.display())]
     InUse {
-        /// Which directory.
+        /// The store's directory.
         dir: PathBuf,
     },
-    /// The directory was made by another engine.
+    /// Another engine created the directory.
     #[error("the store in {} {}", dir.display(), engine_mismatch(found, *wanted))]
     WrongEngine {
-        /// Which directory.
+        /// The store's directory.
         dir: PathBuf,
         /// The engine its `FORMAT` file names.
         found: String,
-        /// The engine asked for.
+        /// The requested engine.
         wanted: Engine,
     },
-    /// Something was written by a later version of this program. It was not touched.
+    /// A later version of Hansa wrote this data. It was not changed.
     #[error(
         "{what} has format {found}, but this version of Hansa reads formats up to {known}; run the version that wrote it"
     )]
     NewerFormat {
-        /// What it is.
+        /// A description of the data.
         what: String,
         /// Its format.
         found: u32,
         /// The newest format known here.
         known: u32,
     },
-    /// The store was written by a version that was never released. It was not touched.
+    /// A version that was never released wrote the store. It was not changed.
     #[error(
         "the store in {} has format {found}, which predates version 0.1.0, and this version of Hansa reads format \
          {known}; export the data with the version that wrote it, then start with an empty data directory", dir.display()
     )]
     OlderFormat {
-        /// Which directory.
+        /// The store's directory.
         dir: PathBuf,
         /// Its format.
         found: u32,
-        /// The format read here.
+        /// The format that this version reads.
         known: u32,
     },
-    /// The directory holds something, but no store that can be recognised.
+    /// The directory is not empty, but does not contain a recognizable store.
     #[error("{} is not a usable store directory: {what}", dir.display())]
     NotAStore {
-        /// Which directory.
+        /// The directory.
         dir: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: String,
     },
-    /// The engine found its own files damaged, or failed in a way it has no name for.
+    /// The engine found its own files damaged, or failed with an unclassified error.
     #[error("storage engine {engine} failed: {what}")]
     Broken {
-        /// Which engine.
+        /// The engine.
         engine: Engine,
-        /// What it said.
+        /// The engine's message.
         what: String,
     },
     /// A key is empty or too long. Nothing was applied.
     #[error("invalid key of {bytes} bytes in column family {}: a key must have 1 to {max} bytes", family.name(), max = super::KEY_BYTES_MAX)]
     KeyLength {
-        /// For which family.
+        /// The record's family.
         family: Family,
-        /// Its length.
+        /// The key's length.
         bytes: usize,
     },
     /// A value is too long. Nothing was applied.
@@ -113,24 +112,24 @@ pub enum StoreError {
         max = super::VALUE_BYTES_MAX
     )]
     ValueTooLong {
-        /// For which family.
+        /// The record's family.
         family: Family,
-        /// Its length.
+        /// The value's length.
         bytes: usize,
     },
-    /// The engine can not do this.
+    /// The engine does not support the operation.
     #[error("storage engine {engine} cannot {what}")]
     Unsupported {
-        /// Which engine.
+        /// The engine.
         engine: Engine,
-        /// What it can not do.
+        /// The unsupported operation.
         what: &'static str,
     },
 }
 
 impl StoreError {
-    /// Whether it says that stored bytes are not what was written, rather than that the system refused
-    /// something. Engines run into files that are cut off or gone as ordinary errors of reading.
+    /// Whether the error shows that stored bytes differ from what was written, as opposed to a rejected system call. Engines report
+    /// truncated or missing files as ordinary read errors, so those count too.
     pub fn is_damage(&self) -> bool {
         match self {
             StoreError::Damaged(_) => true,
@@ -145,8 +144,8 @@ impl StoreError {
         }
     }
 
-    /// Whether, met while everything is looked at, it says that the store can not be used as it is: damage, an
-    /// engine that gives up, a device that fails. Anything else is a refusal that somebody can lift.
+    /// Whether this error, if found during verification, means that the store is unusable: damage, an engine failure or a failing
+    /// device. An operator can fix the cause of any other error.
     pub fn condemns(&self) -> bool {
         match self {
             StoreError::Broken { .. } | StoreError::NotAStore { .. } => true,
@@ -157,7 +156,7 @@ impl StoreError {
         }
     }
 
-    /// Whether the system was only short of something: files, memory or space. The same call may work later.
+    /// Whether the cause is a shortage of file descriptors, memory or disk space. The same call may succeed later.
     pub fn may_pass(&self) -> bool {
         let StoreError::Io { source, .. } = self else {
             return false;
@@ -177,12 +176,12 @@ impl StoreError {
         )
     }
 
-    /// A key is missing, or is another one. That says nothing against the data.
+    /// An encryption key is missing or wrong. This does not indicate damage.
     pub(crate) fn no_key(why: String) -> StoreError {
         StoreError::io(NO_KEY)(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 
-    /// Whether it is that.
+    /// Whether an encryption key is missing or wrong, including during an outage of the key provider.
     pub(crate) fn is_no_key(&self) -> bool {
         matches!(self, StoreError::Io { what: NO_KEY, .. })
     }
@@ -197,7 +196,7 @@ impl StoreError {
         matches!(self, StoreError::Io { what: NO_KEY, source } if source.kind() == io::ErrorKind::NotConnected)
     }
 
-    /// For `map_err`: the system refused while `what` was being done.
+    /// For `map_err`: wraps an I/O error of the operation `what`.
     pub(crate) fn io(what: &'static str) -> impl FnOnce(io::Error) -> StoreError {
         move |source| StoreError::Io { what, source }
     }

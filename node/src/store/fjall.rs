@@ -74,10 +74,10 @@ const WORKERS: usize = 5;
 /// How long `maintain` waits for a write buffer to be flushed.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a store that closes waits for all of them.
+/// How long a closing store waits for all write buffers to be flushed.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// How long a store that closes then waits until the engine has deleted the flushed journals.
+/// How long a closing store then waits for the engine to delete the flushed journals.
 const JOURNALS_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A key that is too long to be in the store. Deleting it writes to the engine without changing any data.
@@ -88,8 +88,8 @@ pub(super) struct FjallStore {
     families: [Keyspace; Family::ALL.len()],
     db: Database,
     journal: OwnFile,
-    /// Held while a batch is written and while a snapshot is taken: the engine's own background work may publish half
-    /// of a batch to one that is taken in the middle of it. Reads without a snapshot never wait for it.
+    /// Held while a batch is written and while a snapshot is taken. Otherwise the engine's background work could expose half of a
+    /// batch to a snapshot. Reads without a snapshot never wait for this lock.
     batches: Mutex<Markers>,
     /// Whether the stored format allows batch markers.
     may_mark: AtomicBool,
@@ -114,7 +114,7 @@ pub(super) struct FjallStore {
 }
 
 impl FjallStore {
-    /// Opens the database in `path`, or makes one there.
+    /// Opens or creates the database in `path`.
     pub(super) fn open(
         path: &Path,
         options: Options,
@@ -205,9 +205,9 @@ impl FjallStore {
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)
     }
 
-    /// Empties a long journal once all that it says is in the trees. The engine itself begins a new one only when it is
-    /// longer still, and reads the old one again at every start. Where there are data keys a short one, too: it holds records
-    /// under those of before a rotation.
+    /// Empties a long journal once all of its writes are in the trees. The engine starts a new journal only at a larger size, and
+    /// replays the current journal at every startup. An encrypted store also empties a short journal, which may hold records that
+    /// use data keys from before a rotation.
     fn empty_journal(&self) -> Result<(), StoreError> {
         let is_long = self.journal.is_long();
         let is_long = is_long.map_err(StoreError::io("checking the journal size"))?;
@@ -224,7 +224,7 @@ impl FjallStore {
             while self.db.journal_count() > 1 && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
-            // Beside an older one it is needed: that may write a row which only this one deletes.
+            // While an older journal exists, this journal is needed: it may delete a row that the older journal writes.
             if self.db.journal_count() > 1 {
                 return Ok(());
             }
@@ -329,7 +329,7 @@ fn open_db(
         .map_err(|error| failure("opening the database", error))
 }
 
-/// What an error outside of reading means.
+/// Converts an engine error from an operation other than a read.
 fn failure(what: &'static str, error: fjall::Error) -> StoreError {
     match error {
         fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source)) => {
@@ -346,8 +346,7 @@ fn failure(what: &'static str, error: fjall::Error) -> StoreError {
     }
 }
 
-/// What an error in reading means: anything but a refusal of the system is damage, found by
-/// the engine's own checksums.
+/// Converts an engine error from a read. Anything but an I/O error is damage that the engine's own checksums have found.
 fn read_failure(family: Family, error: fjall::Error) -> StoreError {
     match failure("reading a record", error) {
         StoreError::Broken { what, .. } => StoreError::Damaged(Damaged {
@@ -395,8 +394,8 @@ impl RawStore for FjallStore {
                     samples.offer(family, key, value.map_or(0, <[u8]>::len), seqno);
                 }
                 let keyspace = &self.families[family as usize];
-                // Copied into the engine's own kind of bytes. It compares their beginnings without following a
-                // pointer, which its tables in memory do some twenty times for each write and read.
+                // Copy into the engine's own byte type, whose prefixes it compares without following a pointer. Its memtables make
+                // about twenty comparisons for each read and write.
                 match value {
                     Some(value) => writes.insert(keyspace, key, value),
                     None => writes.remove(keyspace, key),
@@ -422,12 +421,12 @@ impl RawStore for FjallStore {
 
     fn sync(&self) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
-            // The engine has handed every batch to the system when `apply` returns.
+            // When `apply` returns, the engine has passed the batch to the operating system.
             let applied = self.applied.load(Ordering::Acquire);
             let synced = self.journal.sync();
             synced.map_err(StoreError::io("syncing the journal"))?;
             self.synced.fetch_max(applied, Ordering::Release);
-            // Writes nothing: it fails when anything failed in the background meanwhile.
+            // This writes nothing, but fails if background work has failed in the meantime.
             self.db
                 .persist(PersistMode::Buffer)
                 .map_err(|error| failure("syncing the journal", error))
@@ -494,12 +493,12 @@ impl RawStore for FjallStore {
     }
 }
 
-/// Has the write buffer of `keyspace` written out, and waits for it: compaction sees only what is in files.
+/// Flushes the write buffer of `keyspace` and waits for the flush, because compaction sees only data in files.
 fn flush(db: &Database, keyspace: &Keyspace, deadline: Instant) -> Result<(), StoreError> {
     let failed = |error| failure("flushing a write buffer", error);
     keyspace.rotate_memtable().map_err(failed)?;
     while keyspace.sealed_memtable_count() > 0 {
-        // Fails when the thread that flushes died: then nobody would end the wait.
+        // This fails if the flush thread has died, in which case the flush would never end.
         db.persist(PersistMode::Buffer).map_err(failed)?;
         if Instant::now() > deadline {
             return Err(StoreError::Broken {
@@ -507,7 +506,7 @@ fn flush(db: &Database, keyspace: &Keyspace, deadline: Instant) -> Result<(), St
                 what: "a write buffer was not flushed in time".into(),
             });
         }
-        // The engine tells nobody when a flush ends.
+        // The engine does not signal the end of a flush.
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())

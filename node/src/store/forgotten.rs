@@ -14,19 +14,19 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 
-/// Ranges by where they begin, with where they end. They do not overlap.
+/// Maps the start of each range to its end. The ranges do not overlap.
 #[derive(Debug, Default)]
 pub(super) struct Forgotten(RwLock<BTreeMap<Bytes, Bytes>>);
 
 impl Forgotten {
-    /// Keys from `from` to before `to`; takes the place of an earlier range that began there.
+    /// Adds the range `from <= key < to`, which replaces any range with the same start.
     pub(super) fn add(&self, from: Bytes, to: Bytes) {
         // Nothing panics while the lock is held.
         let mut ranges = self.0.write().unwrap_or_else(PoisonError::into_inner);
         ranges.insert(from, to);
     }
 
-    /// The end of the range in which a key lies.
+    /// The end of the range that contains `key`, if any.
     pub(super) fn end_at(&self, key: &[u8]) -> Option<Bytes> {
         let ranges = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let upto = (Bound::Unbounded, Bound::Included(key));
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_lies_in_the_range_that_begins_at_or_before_it() {
+    fn a_key_belongs_to_the_range_that_starts_at_or_before_it() {
         let forgotten = Forgotten::default();
         let bytes = Bytes::from_static;
         forgotten.add(bytes(b"b0"), bytes(b"b5"));

@@ -33,44 +33,44 @@ pub(crate) const FILE: &str = "keys";
 pub(crate) struct Keyring {
     path: PathBuf,
     provider: Provider,
-    /// How many the topology has.
+    /// The number of keyspaces in the topology.
     keyspaces: AtomicU16,
-    /// Held while the file is written, which no record waits for.
+    /// Held while the file is written. Reads and writes of records never wait for this lock.
     kept: Mutex<KeyringState>,
     ready: RwLock<LoadedKeys>,
-    /// What the nonces of this start begin with, and what is counted behind that: random bytes cost more than the encryption.
+    /// This process's nonce prefix, and the counter that follows it. Random nonces would cost more than the encryption.
     nonce: (u32, AtomicU64),
 }
 
 struct KeyringState {
     key: FileKey,
     listed: Listed,
-    /// Of this start.
+    /// The number of rotations since startup.
     rotations: u64,
 }
 
-/// The keys as records need them.
+/// The keys, ready to encrypt and decrypt records.
 #[derive(Default)]
 pub(super) struct LoadedKeys {
-    /// By id, with whether a record was read under it.
+    /// Each key by its ID, and whether a record that uses it has been read.
     all: BTreeMap<u32, (Cipher, AtomicBool)>,
-    /// The id under which each keyspace is written; empty while records are written plain.
+    /// The ID of each keyspace's current key. Empty while records are written unencrypted.
     current: BTreeMap<Option<u16>, u32>,
-    /// When the oldest was made: unix time, seconds.
+    /// When the oldest key was created, in Unix seconds.
     oldest: Option<u64>,
 }
 
-/// Which keys are to be new.
+/// The keys that a rotation replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rotation {
     All,
-    /// That of a keyspace, and that of all other records: the conflict log holds its values, too.
+    /// The keyspace's key, and also the key for all other records, because the conflict log holds the keyspace's values too.
     Keyspace(KeyspaceId),
-    /// None: records are written plain.
+    /// Turns encryption off for new records.
     Plain,
 }
 
-/// What may be told of the keys.
+/// The information about the keys that is not secret.
 #[derive(Debug)]
 pub(crate) struct Overview {
     pub(crate) plain: bool,
@@ -78,7 +78,7 @@ pub(crate) struct Overview {
     pub(crate) keys: Vec<KeyInfo>,
 }
 
-/// What may be told of one.
+/// The information about one key that is not secret.
 #[derive(Debug)]
 pub(crate) struct KeyInfo {
     pub(crate) id: u32,
@@ -99,7 +99,7 @@ impl LoadedKeys {
         }
     }
 
-    /// The key under which a record is written now; `None` when it is written plain.
+    /// The key that encrypts a new record, or `None` if the record is written unencrypted.
     pub(super) fn writing(&self, family: Family, name: &[u8]) -> Option<(u32, &Cipher)> {
         let keyspace = match family {
             Family::Data | Family::Slot | Family::Log => {
@@ -114,7 +114,7 @@ impl LoadedKeys {
         self.all.get(id).map(|(cipher, _)| (*id, cipher))
     }
 
-    /// The key that a record names, which is needed then.
+    /// Returns the key with this ID, and marks it as in use.
     pub(super) fn reading(&self, id: u32) -> Option<&Cipher> {
         let (cipher, is_named) = self.all.get(&id)?;
         is_named.store(true, Ordering::Relaxed);
@@ -127,7 +127,7 @@ impl LoadedKeys {
 }
 
 impl Keyring {
-    /// Reads the keys of a data directory. Changes nothing: [`Keyring::complete`] makes those that are missing.
+    /// Reads the keys of a data directory without changing anything. [`Keyring::complete`] creates the missing keys.
     pub(crate) fn open(
         dir: &Path,
         provider: &Provider,
@@ -157,7 +157,7 @@ impl Keyring {
         }))
     }
 
-    /// Makes the keys that are missing, before anything is written. `has_records`: the store is one of an earlier start.
+    /// Creates the missing keys. Call this before the first write. `has_records` is true if the store existed before this startup.
     pub(crate) fn complete(&self, has_records: bool) -> Result<(), StoreError> {
         let mut kept = self.kept();
         let mut next = kept.listed.clone();
@@ -171,17 +171,18 @@ impl Keyring {
         self.take(&mut kept, next, None)
     }
 
-    /// There are so many keyspaces now: makes keys for the new ones, whose first records may be under that of all others. Blocks.
+    /// Sets the number of keyspaces, and creates keys for the new keyspaces. Their first records may use the key for all other
+    /// records. Blocks.
     pub(crate) fn cover(&self, keyspaces: usize) -> Result<(), StoreError> {
         self.keyspaces
             .fetch_max(keyspaces as u16, Ordering::Relaxed);
         self.complete(true)
     }
 
-    /// Drops old keys under which no record was read. Only right after all records were.
+    /// Drops the old keys that no record has used. Call this only right after all records were read.
     pub(crate) fn drop_unused(&self) -> Result<(), StoreError> {
         let mut kept = self.kept();
-        // Until the tables were written again, an older record of a forgotten log may come to light.
+        // Until the tables are rewritten, an older record of a forgotten log range may reappear.
         if kept.listed.rewrite_due {
             return Ok(());
         }
@@ -201,7 +202,7 @@ impl Keyring {
         }
     }
 
-    /// Writes records under new keys from now on, and has the provider wrap all keys anew: under its present key. Blocks.
+    /// Switches to new data keys, and has the provider rewrap all keys with its current key. Blocks.
     pub(crate) fn rotate(&self, rotation: Rotation) -> Result<(), StoreError> {
         let key = FileKey::fresh(&self.provider)?;
         let mut kept = self.kept();
@@ -225,12 +226,12 @@ impl Keyring {
         self.take(&mut kept, next, Some(key))
     }
 
-    /// Whether records wait to be put under the present keys.
+    /// Whether existing records still have to be re-encrypted with the current keys.
     pub(crate) fn is_rewrite_due(&self) -> bool {
         self.kept().listed.rewrite_due
     }
 
-    /// Has the engine write all its tables again, and notes that. Takes long.
+    /// Makes the engine rewrite all of its tables, and records that in the key file. This is slow.
     pub(crate) fn rewrite(&self, store: &dyn Store) -> Result<(), StoreError> {
         let rotations = self.kept().rotations;
         store.maintain()?;
@@ -246,12 +247,12 @@ impl Keyring {
         &self.provider
     }
 
-    /// When the oldest key was made: unix time, seconds.
+    /// When the oldest key was created, in Unix seconds.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.ready().oldest
     }
 
-    /// May wait for the disk.
+    /// Describes the keys. May block while the key file is written.
     pub(crate) fn overview(&self) -> Overview {
         let (kept, ready) = (self.kept(), self.ready());
         let info = |key: &DataKey| KeyInfo {
@@ -268,7 +269,7 @@ impl Keyring {
     }
 
     pub(super) fn ready(&self) -> RwLockReadGuard<'_, LoadedKeys> {
-        // It is only ever replaced as a whole.
+        // The value is only ever replaced as a whole, so a poisoned lock is harmless.
         self.ready.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -279,12 +280,12 @@ impl Keyring {
         nonce
     }
 
-    /// Everything that has a key of its own.
+    /// The keyspaces that have their own key, and `None` for all other records.
     fn owners(&self) -> impl Iterator<Item = Option<u16>> + use<> {
         std::iter::once(None).chain((0..self.keyspaces.load(Ordering::Relaxed)).map(Some))
     }
 
-    /// Makes the next list durable, perhaps under another key, and then uses it.
+    /// Makes a new key list durable, optionally under a new file key, and then starts to use it.
     fn take(
         &self,
         kept: &mut KeyringState,
@@ -302,12 +303,12 @@ impl Keyring {
     }
 
     fn kept(&self) -> MutexGuard<'_, KeyringState> {
-        // A panic elsewhere leaves what the file says.
+        // After a panic in another thread, the state still matches the file.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Makes a key for each of these.
+/// Creates a key for each owner.
 fn add(listed: &mut Listed, owners: impl IntoIterator<Item = Option<u16>>) {
     for keyspace in owners {
         let mut id = rand::random();

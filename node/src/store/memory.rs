@@ -11,17 +11,17 @@ use hansa_consistency::port::Family;
 use super::StoreError;
 use super::raw::{RawBatch, RawStore, RawView, Visit};
 
-/// A snapshot shares the maps; the first batch after it copies those it changes.
+/// A snapshot shares the maps. The next batch copies the maps that it changes.
 type Maps = [Arc<BTreeMap<Bytes, Bytes>>; Family::ALL.len()];
 
-/// Maps behind a lock. A sync is a promise kept for as long as the process lives.
+/// Maps behind a lock. Synced data lasts only as long as the process.
 #[derive(Debug, Default)]
 pub(super) struct MemoryStore {
     maps: RwLock<Maps>,
 }
 
 impl MemoryStore {
-    /// Nothing in here panics while the lock is held, so a poisoned lock is taken as it is.
+    /// Nothing panics while the lock is held, so lock poisoning is ignored.
     fn view(&self) -> MemoryView {
         let maps = self.maps.read().unwrap_or_else(PoisonError::into_inner);
         MemoryView(maps.clone())

@@ -20,11 +20,11 @@ pub use self::pending::Pending;
 use self::pending::PendingWrite;
 use super::{StoreError, View};
 
-/// A [`Reader`] of one step: `store` under `pending`.
+/// The [`Reader`] for one step: `store` with the `pending` writes laid over it.
 ///
-/// The core's reader can only report damage, so a failure of the system or the engine comes to it as
-/// [`Damaged`] and is kept in [`Overlay::take_failure`]. Whoever steps the core must look there first: damage
-/// costs the vote, a failure that is none must not, so what the step decided on it is not carried out.
+/// The core's reader can only report damage, so the core sees a failure of the system or the engine as [`Damaged`]. The caller must
+/// check [`Overlay::take_failure`] after each step, and discard the step's effects if there was such a failure. Damage stops the
+/// node from voting, but other failures must not.
 pub struct Overlay<'a> {
     store: &'a dyn View,
     pending: &'a Pending,
@@ -43,17 +43,18 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// The newest group of which a read met a write (a delete is one too, and so is a write that a scan passed). A reply that rests on these reads waits for that group's sync.
+    /// The newest group whose writes a read has touched, including deletes and writes that a scan passed. A reply that depends on
+    /// these reads must wait for that group's sync.
     pub fn touched_pending(&self) -> Option<u64> {
         self.touched.get()
     }
 
-    /// The first failure of the store that was no damaged record, if one came up. It is handed out once.
+    /// Takes the first store failure that was not a damaged record, if there was one.
     pub fn take_failure(&self) -> Option<StoreError> {
         self.failure.borrow_mut().take()
     }
 
-    /// The pending write to a key that counts, noted as touched.
+    /// Returns the value of a pending write, and records its group as touched.
     fn newest<'v>(&self, (group, write): PendingWrite<'v>) -> Option<&'v Bytes> {
         self.touched.set(self.touched.get().max(Some(group)));
         write.value.as_ref()

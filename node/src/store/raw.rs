@@ -9,11 +9,11 @@ use hansa_consistency::port::{Family, Write};
 
 use super::{Engine, StoreError};
 
-/// A read may hand out a part of an engine's whole block; records shorter than this are copied out, so that a small
-/// value kept for long does not keep a block in memory.
+/// Records shorter than this are copied. An engine may return a slice of a whole block, and a small, long-lived value must not keep
+/// that block in memory.
 const COPY_BELOW: usize = 4096;
 
-/// What an engine handed out, as bytes of their own.
+/// Converts a record from an engine to `Bytes`, and copies it if it is small.
 pub(super) fn taken(record: impl AsRef<[u8]> + Send + 'static) -> Bytes {
     match record.as_ref() {
         short if short.len() < COPY_BELOW => Bytes::copy_from_slice(short),
@@ -21,7 +21,7 @@ pub(super) fn taken(record: impl AsRef<[u8]> + Send + 'static) -> Bytes {
     }
 }
 
-/// Takes each pair of a raw scan.
+/// Receives each pair of a raw scan.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Checks that the disk has room for this many more bytes.
@@ -92,12 +92,12 @@ impl<'a> RawBatch<'a> {
     }
 }
 
-/// Raw reading. Keys are within bounds; `from` may be empty, `from < to` holds.
+/// Reads raw bytes. Callers pass keys within the size limits and `from < to`. `from` may be empty.
 pub(super) trait RawView: Send + Sync {
-    /// The bytes under `key`. Kept, they keep nothing else in memory that is much larger.
+    /// The bytes under `key`. The result does not keep a much larger buffer alive.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// The pairs of one moment, in the given order. `visit` may call the store.
+    /// Visits the pairs of one point in time, in the given order. `visit` may call the store.
     fn scan(
         &self,
         family: Family,
@@ -110,13 +110,13 @@ pub(super) trait RawView: Send + Sync {
 
 /// A raw engine.
 pub(super) trait RawStore: RawView + 'static {
-    /// The store as it is now.
+    /// Takes a snapshot.
     fn snapshot(&self) -> Result<Box<dyn RawView>, StoreError>;
 
-    /// Applies a batch as a whole. Keys are within bounds.
+    /// Applies a batch atomically. Its keys are within the size limits.
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError>;
 
-    /// Makes durable what was applied before.
+    /// Makes all applied batches durable.
     fn sync(&self) -> Result<(), StoreError>;
 
     /// As [`Store::forget`](super::Store::forget); an engine may keep everything.
@@ -135,7 +135,7 @@ pub(super) trait RawStore: RawView + 'static {
         false
     }
 
-    /// Compacts.
+    /// As [`Store::maintain`](super::Store::maintain).
     fn maintain(&self) -> Result<(), StoreError>;
 
     /// As [`Store::reclaim`](super::Store::reclaim).
@@ -162,7 +162,7 @@ pub(super) trait RawStore: RawView + 'static {
         None
     }
 
-    /// Bytes of the files that compaction reads, where these are not all.
+    /// The size of the files that compaction reads, or `None` if it reads all files.
     fn table_bytes(&self) -> Option<u64> {
         None
     }
@@ -171,10 +171,10 @@ pub(super) trait RawStore: RawView + 'static {
     fn memory_bytes(&self) -> Option<u64>;
 }
 
-/// Runs a call into an engine that may panic where it should fail, and turns the panic into an error.
+/// Runs an engine call that may panic instead of failing, and turns the panic into an error.
 ///
-/// Unwind safety: after a panic in a write the store is poisoned, and a panic in a read leaves no
-/// state of ours half-changed. (With `panic = "abort"` this could not work; the workspace unwinds.)
+/// This is unwind safe: a panic in a write poisons the store, and a panic in a read leaves none of the adapter's state half
+/// changed. It requires unwinding, so the workspace must not use `panic = "abort"`.
 pub(super) fn guarded<T>(
     engine: Engine,
     call: impl FnOnce() -> Result<T, StoreError>,
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_becomes_an_error_that_names_engine_and_text() {
+    fn a_panic_becomes_an_error_with_the_engine_name_and_the_message() {
         let formatted = guarded::<()>(Engine::Sled, || panic!("page {} is gone", 7));
         let text = formatted.unwrap_err().to_string();
         assert_eq!(text, "storage engine sled failed: panic: page 7 is gone");

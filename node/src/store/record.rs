@@ -26,10 +26,10 @@ use crate::mutant::{DiskMutant, DiskRules};
 /// Bytes in front of the payload.
 const HEAD: usize = 9;
 
-/// In the first byte of an encrypted record. A version that knows no encryption takes it for a newer format.
+/// The flag in the first byte of an encrypted record. A version without encryption sees it as a newer format.
 const ENCRYPTED: u8 = 0x80;
 
-/// What encryption adds to a record, bytes.
+/// The bytes that encryption adds to a record.
 const ENCRYPTION_BYTES: usize = 4 + NONCE_BYTES + TAG_BYTES;
 
 fn checksum(family: Family, format: u8, key: &[u8], payload: &[u8]) -> u64 {
@@ -37,7 +37,7 @@ fn checksum(family: Family, format: u8, key: &[u8], payload: &[u8]) -> u64 {
     xxh3_64_with_seed(payload, xxh3_64_with_seed(key, place))
 }
 
-/// What the tag of an encrypted record covers beside its payload.
+/// The associated data that the tag of an encrypted record covers in addition to the payload.
 fn place(format: u8, family: Family, key: &[u8]) -> Vec<u8> {
     match DiskRules::of_process().broken(DiskMutant::PlaceNotAuthenticated) {
         true => Vec::new(),
@@ -99,7 +99,7 @@ pub(super) fn summed(family: Family, key: &[u8], mut record: Vec<u8>) -> Bytes {
     record.into()
 }
 
-/// A stored record as it would be written now; `None` when it is so, or can not be read: that is for its reader to find.
+/// Re-encodes a stored record with the current keys. Returns `None` if it is up to date or unreadable. A later read reports the damage.
 pub(super) fn rewrap(keys: &Keyring, family: Family, key: &[u8], record: &[u8]) -> Option<Bytes> {
     let (&[first, ..], rest) = record.split_first_chunk::<HEAD>()?;
     let under = rest.first_chunk().filter(|_| first & ENCRYPTED != 0);
@@ -111,7 +111,7 @@ pub(super) fn rewrap(keys: &Keyring, family: Family, key: &[u8], record: &[u8]) 
     Some(wrap(Some(keys), first & !ENCRYPTED, family, key, &payload))
 }
 
-/// The payload of an encrypted record, of what stands behind its checksum.
+/// Decrypts the part of a record that follows its checksum, and returns the payload.
 fn decrypt(keys: Option<&Keyring>, place: &[u8], stored: &[u8]) -> Result<Bytes, StoreError> {
     let Some(keys) = keys else {
         let why = "the store is encrypted, but no key provider is configured; set `keys` to the provider that the store \
@@ -133,16 +133,15 @@ fn decrypt(keys: Option<&Keyring>, place: &[u8], stored: &[u8]) -> Result<Bytes,
     })
 }
 
-/// What the next format does to a payload, as long as no version needs one: every bit is the other one. Who reads it without
-/// knowing the format reads garbage.
+/// Inverts every bit. This stands in for the next format until a real one exists, so a reader that ignores the format gets garbage.
 fn turn(payload: &[u8]) -> Bytes {
     payload.iter().map(|byte| !byte).collect()
 }
 
-/// The payload of the stored bytes `record`, when they are what was stored under `key`.
+/// Verifies that `record` was stored under `key`, and returns its payload.
 ///
 /// # Errors
-/// [`StoreError::Damaged`], or [`StoreError::NewerFormat`] when a later version wrote it; [`StoreError::Io`] without its key.
+/// [`StoreError::Damaged`]; [`StoreError::NewerFormat`] if a later version wrote it; [`StoreError::Io`] if its data key is missing.
 pub(super) fn unwrap(
     keys: Option<&Keyring>,
     family: Family,
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_wrapped_comes_back() {
+    fn records_round_trip() {
         for size in [0, 1, 4095, 4096, 1 << 20] {
             let payload = vec![7; size];
             let record = wrap(None, FORMAT, Family::Data, b"k", &payload);
@@ -213,7 +212,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn without_the_checksum_a_flipped_bit_is_served() {
+    fn a_flipped_bit_is_served_if_the_checksum_is_ignored() {
         let mut record = wrap(None, FORMAT, Family::Data, b"key", b"some payload").to_vec();
         record[HEAD] ^= 1;
         let read = || unwrap(None, Family::Data, b"key", record.clone().into());
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shortened_record_is_found() {
+    fn a_truncated_record_is_detected() {
         let record = wrap(None, FORMAT, Family::Data, b"key", b"some payload");
         for len in 0..record.len() {
             assert!(damaged(unwrap(
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_in_the_wrong_place_is_found() {
+    fn a_record_under_the_wrong_key_or_family_is_detected() {
         let record = wrap(None, FORMAT, Family::Data, b"key", b"x");
         assert!(damaged(unwrap(None, Family::Data, b"kez", record.clone())));
         let other = wrap(None, FORMAT, Family::Slot, b"key", b"x");
@@ -244,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
+    fn a_newer_record_format_is_reported_as_newer() {
         let record = wrap(None, CURRENT + 1, Family::Log, b"key", b"from tomorrow");
         let text = unwrap(None, Family::Log, b"key", record)
             .unwrap_err()

@@ -22,16 +22,16 @@ const MAGIC: &[u8; 8] = b"hansaseq";
 const FORMAT: u8 = 1;
 const RECORD_BYTES: usize = 25;
 
-/// Distance of the slots, bytes: a block, so that no one write of the disk touches both.
+/// The distance between the slots, in bytes. It is one block, so that no single disk write touches both.
 const SLOT_BYTES: usize = 4096;
 
-/// Why there is no store sequence to go by.
+/// An error from reading or writing the sequence file.
 #[derive(Debug, thiserror::Error)]
 pub enum SequenceError {
-    /// There is no such file. Beside a store that holds anything this is a loss.
+    /// The file does not exist. If the store is not empty, data was lost.
     #[error("the store sequence file is missing")]
     Missing,
-    /// The file is there, and neither slot holds.
+    /// The file exists, but neither slot is valid.
     #[error("the store sequence file is damaged")]
     Damaged,
     /// A later version wrote it.
@@ -45,25 +45,25 @@ pub enum SequenceError {
         /// The newest format known here.
         known: u8,
     },
-    /// A write failed earlier: what the file holds is open until it is opened again.
+    /// An earlier write failed, so the file's contents are unknown until it is reopened.
     #[error(
         "the store sequence file rejects writes until it is reopened, because an earlier write failed"
     )]
     Poisoned,
-    /// Sequences only grow.
+    /// The new sequence is not above the current sequence.
     #[error("the new store sequence {asked} is not greater than the current sequence {current}")]
     NotAbove {
-        /// What was to be written.
+        /// The requested sequence.
         asked: u64,
-        /// What is there.
+        /// The current sequence.
         current: u64,
     },
-    /// The operating system refused.
+    /// A call to the operating system failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -72,18 +72,18 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> SequenceError {
     move |source| SequenceError::Io { what, source }
 }
 
-/// The open file. One writer; the caller's lock on the data directory keeps others out.
+/// The open sequence file. The caller's lock on the data directory ensures that there is only one writer.
 #[derive(Debug)]
 pub struct SequenceFile {
     file: File,
     current: u64,
-    /// The slot `current` is not in.
+    /// The slot that does not hold `current`.
     next_slot: usize,
     poisoned: bool,
 }
 
 impl SequenceFile {
-    /// Makes the file, holding `sequence`, durably. Replaces one that is there: only for a store that starts anew.
+    /// Durably creates the file with `sequence`. It replaces any existing file, so call it only for a new store.
     ///
     /// # Errors
     /// [`SequenceError::Io`]; the old file, if any, is then still there.
@@ -105,7 +105,7 @@ impl SequenceFile {
         SequenceFile::open(path)
     }
 
-    /// Opens the file and reads the highest sequence in it that holds.
+    /// Opens the file and reads its highest valid sequence.
     ///
     /// # Errors
     /// [`SequenceError::Missing`], [`SequenceError::Damaged`], [`SequenceError::NewerFormat`],
@@ -120,19 +120,19 @@ impl SequenceFile {
         let Some(current) = first.max(second) else {
             return Err(SequenceError::Damaged);
         };
-        // The system may show a number whose sync failed in an earlier process, and that the disk never got.
+        // The page cache may show a number that never reached the disk, because its sync failed in an earlier process.
         write_slot(&file, usize::from(first != Some(current)), current)?;
         Ok(SequenceFile {
             file,
             current,
-            // The slot that is not the newest; when one is torn that is the torn one.
+            // Write the older slot next, or the torn slot if there is one.
             next_slot: usize::from(first == Some(current)),
             poisoned: false,
         })
     }
 
-    /// The highest sequence known to be durable. After damage of the newest slot it is one write behind: that
-    /// can not be told from a write cut off by a crash.
+    /// The highest sequence known to be durable. If the newest slot is damaged, this is one write behind, because such damage looks
+    /// the same as a write that a crash interrupted.
     pub fn current(&self) -> u64 {
         self.current
     }
@@ -140,8 +140,8 @@ impl SequenceFile {
     /// Writes `sequence` and returns when it is durable. One small write and one `fdatasync`.
     ///
     /// # Errors
-    /// [`SequenceError::NotAbove`], nothing written; [`SequenceError::Io`], after which every write is
-    /// refused as [`SequenceError::Poisoned`].
+    /// [`SequenceError::NotAbove`], in which case nothing was written; or [`SequenceError::Io`], after which every write fails with
+    /// [`SequenceError::Poisoned`].
     pub fn write(&mut self, sequence: u64) -> Result<(), SequenceError> {
         if self.poisoned {
             return Err(SequenceError::Poisoned);
@@ -171,14 +171,14 @@ fn encode(sequence: u64) -> [u8; RECORD_BYTES] {
     record
 }
 
-/// Returns when the sequence in the slot is durable.
+/// Writes a sequence to a slot, and syncs it.
 fn write_slot(file: &File, slot: usize, sequence: u64) -> Result<(), SequenceError> {
     let written = file.write_all_at(&encode(sequence), (slot * SLOT_BYTES) as u64);
     let synced = written.and_then(|()| file.sync_data());
     synced.map_err(io_error("writing the store sequence file"))
 }
 
-/// The sequence in a slot, `None` when it does not hold.
+/// The sequence in a slot, or `None` if the slot is invalid.
 fn read_slot(file: &File, slot: usize) -> Result<Option<u64>, SequenceError> {
     let mut record = [0; RECORD_BYTES];
     match file.read_exact_at(&mut record, (slot * SLOT_BYTES) as u64) {

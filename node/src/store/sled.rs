@@ -34,34 +34,34 @@ use self::snapshot::{Overwritten, SledView};
 use super::raw::{RawBatch, RawStore, RawView, Visit, guarded};
 use super::{Engine, Options, StoreError};
 
-/// The engine's longest segment. A node is kept out of `blobs/` while it is under a quarter of it, 4 MiB.
-/// A leaf splits above 16 items and merges below 4, so it holds at most 20 of 13 + 7 KiB = 400 KiB; an
-/// inner node splits above 256 keys of at most 13 KiB = 3.3 MiB.
+/// The engine's largest segment size. A tree node stays out of `blobs/` while it is below a quarter of this, 4 MiB. A leaf splits
+/// above 16 items and merges below 4, so it holds at most 20 items of 13 + 7 KiB, or 400 KiB. An inner node splits above 256 keys
+/// of at most 13 KiB, or 3.3 MiB.
 const SEGMENT_BYTES: usize = 16 << 20;
 
-/// Longest value kept in one item, and longest chunk, bytes: with a short key an item stays under 8 KiB.
+/// The maximum size of a chunk, and of a value in a single item, in bytes. With a short key, an item stays below 8 KiB.
 const CHUNK_BYTES_MAX: usize = 7 * 1024;
 
 /// Added to the family in the keys of chunks.
 const CHUNK: u8 = 0x80;
 
-/// A value that follows in its item.
+/// The tag of an item that contains its value.
 const WHOLE: u8 = 0;
 
-/// A value in chunks.
+/// The tag of an item whose value is stored in chunks.
 const CHUNKED: u8 = 1;
 
-/// How long `open` waits for the threads of an earlier store in this process to let go of the file.
+/// How long `open` waits for the threads of an earlier store in this process to release the file.
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// An open `sled` database.
 pub(super) struct SledStore(Arc<SledState>);
 
-/// What the store shares with its snapshots.
+/// The state that the store shares with its snapshots.
 struct SledState {
     /// `Some` until dropped.
     db: Option<Db>,
-    /// Held for reading while a value is put together from its chunks, for writing while a batch goes in.
+    /// Locked for reading while a value is assembled from its chunks, and for writing while a batch is applied.
     snapshots: RwLock<Vec<Weak<Overwritten>>>,
     /// The engine's file, opened a second time for `fdatasync`.
     file: File,
@@ -69,7 +69,7 @@ struct SledState {
 }
 
 impl SledStore {
-    /// Opens the database in `path`, or makes one there.
+    /// Opens or creates the database in `path`.
     pub(super) fn open(path: &Path, options: Options) -> Result<SledStore, StoreError> {
         remove_unfinished(path).map_err(StoreError::io("removing incomplete database files"))?;
         let db = guarded(Engine::Sled, || open_db(path, options))?;
@@ -100,12 +100,12 @@ fn open_db(path: &Path, options: Options) -> Result<Db, StoreError> {
         .path(path)
         .cache_capacity(options.cache_bytes)
         .segment_size(SEGMENT_BYTES)
-        // Durability is ours to ask for; a timer of the engine would only add load.
+        // The node syncs explicitly, so the engine's timer would only add load.
         .flush_every_ms(None);
     loop {
         match config.open() {
             Ok(db) => return Ok(db),
-            // Our own lock is held, so whoever has the file is a thread of this process that is about to end.
+            // This process holds the directory lock, so the file is held by one of its own threads, which is about to end.
             Err(sled::Error::Io(error))
                 if error.to_string().contains("could not acquire lock")
                     && Instant::now() < deadline =>
@@ -117,7 +117,7 @@ fn open_db(path: &Path, options: Options) -> Result<Db, StoreError> {
     }
 }
 
-/// Removes index snapshots that were being written when the process died: the engine would stumble over them.
+/// Removes index snapshots that were being written when the process died, because the engine would fail on them.
 fn remove_unfinished(path: &Path) -> std::io::Result<()> {
     if !path.exists() {
         return Ok(());
@@ -159,7 +159,7 @@ fn chunk_key(family: Family, key: &[u8], index: u32) -> Vec<u8> {
     [&[family as u8 + CHUNK], key, &index.to_be_bytes()].concat()
 }
 
-/// The number of chunks an item points to; 0 when it holds its value itself.
+/// The number of chunks that an item refers to, or 0 if the item contains its value.
 fn chunk_count(family: Family, item: &[u8]) -> Result<u32, StoreError> {
     match item {
         [WHOLE, ..] => Ok(0),
@@ -172,7 +172,7 @@ fn chunk_count(family: Family, item: &[u8]) -> Result<u32, StoreError> {
 }
 
 impl SledState {
-    /// The engine. It is there until `drop`, and nothing calls after that.
+    /// The engine, which exists until `drop`.
     fn db(&self) -> Result<&Db, StoreError> {
         self.db.as_ref().ok_or_else(|| StoreError::Broken {
             engine: Engine::Sled,
@@ -180,15 +180,15 @@ impl SledState {
         })
     }
 
-    /// Keeps batches out for as long as the guard lives. A panic under the lock was one of the
-    /// engine and has poisoned the store, so the state of the lock says nothing more.
+    /// Blocks batches while the guard lives. Lock poisoning is ignored, because only the engine can panic under the lock, and that
+    /// already poisons the store.
     fn hold(&self) -> RwLockReadGuard<'_, Vec<Weak<Overwritten>>> {
         self.snapshots
             .read()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The value under `key` now. The caller holds the lock.
+    /// The current value under `key`. The caller holds the lock.
     fn current(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.item(item_key(family, key))? {
             Some(item) => self.value(family, key, &item).map(Some),
@@ -201,7 +201,7 @@ impl SledState {
         item.map_err(|error| failure("reading a record", error))
     }
 
-    /// The value of `item`, which stands under `key`. The caller holds the lock.
+    /// The value of `item`, which is stored under `key`. The caller holds the lock.
     fn value(&self, family: Family, key: &[u8], item: &[u8]) -> Result<Bytes, StoreError> {
         let chunks = chunk_count(family, item)?;
         if chunks == 0 {
@@ -216,12 +216,12 @@ impl SledState {
         Ok(value.into())
     }
 
-    /// Adds to `batch` what `write` takes, including the removal of chunks no longer needed.
+    /// Adds the engine operations for `write` to `batch`, including the removal of obsolete chunks.
     fn add(&self, batch: &mut sled::Batch, write: &Write) -> Result<(), StoreError> {
         let Write { family, key, value } = write;
         let (family, item_key) = (*family, item_key(*family, key));
         let old = match self.item(item_key.clone())? {
-            // A damaged item is being replaced: whatever chunks it had are lost space at worst.
+            // The replaced item is damaged. At worst, its chunks remain as wasted space.
             Some(item) => chunk_count(family, &item).unwrap_or(0),
             None => 0,
         };
@@ -261,8 +261,8 @@ impl SledState {
 
 impl Drop for SledState {
     fn drop(&mut self) {
-        // The engine writes and syncs when it is dropped, and panics when that fails. What must be durable
-        // was synced before, so there is nobody left to tell.
+        // The engine writes and syncs when it is dropped, and panics if that fails. All required data is already synced, so the
+        // failure can be ignored.
         let db = self.db.take();
         let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
     }
@@ -324,12 +324,12 @@ impl RawStore for SledStore {
         })
     }
 
-    /// The engine cleans segments by itself as it writes, and has no call for more.
+    /// The engine cleans segments automatically as it writes, and cannot compact on request.
     fn maintain(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// The engine does not tell.
+    /// The engine does not report its memory use.
     fn memory_bytes(&self) -> Option<u64> {
         None
     }

@@ -15,7 +15,7 @@ use hansa_consistency::port::{Damaged, Family};
 
 use super::{StoreError, View};
 
-/// Damaged records named, at most.
+/// The most damaged records that are listed individually.
 const NAMED_MAX: usize = 16;
 
 /// One record in this many is also read by its key, because a scan does not read the engine's filter blocks. A filter block
@@ -45,21 +45,21 @@ impl FromStr for Verification {
     }
 }
 
-/// What a whole store holds: a number per family, in the order of [`Family::ALL`].
+/// The size of a store's contents by family, in the order of [`Family::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Records.
+    /// The number of records.
     pub records: [u64; Family::ALL.len()],
-    /// Bytes of keys and values, without what the store adds.
+    /// The bytes of keys and values, without the store's overhead.
     pub bytes: [u64; Family::ALL.len()],
 }
 
-/// A damaged record. Its key is there to refill it by, and not for any log.
+/// A damaged record. Its key is for repairing the record, and must not be logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// What does not hold, and in which family.
+    /// The damage and its family.
     pub damaged: Damaged,
-    /// Which record.
+    /// The record's key.
     pub key: Bytes,
 }
 
@@ -69,43 +69,43 @@ impl fmt::Debug for Damage {
     }
 }
 
-/// Why a store did not pass.
+/// The reason why a store was not verified.
 #[derive(Debug, thiserror::Error)]
 pub enum Unverified {
-    /// Something does not hold.
+    /// The store is damaged.
     #[error(transparent)]
     Failed(#[from] Failed),
-    /// The system refused to read on, or a later version wrote a record. That says nothing against the data.
+    /// The operating system rejected a read, or a later version wrote a record. This does not indicate damage.
     #[error(transparent)]
     Refused(StoreError),
-    /// It was told to stop.
+    /// A stop was requested.
     #[error("verification was stopped before all records were read")]
     Stopped,
 }
 
-/// What does not hold in a store.
+/// The damage that verification found.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{number} damaged records{}",
     unreadable.as_ref().map_or_else(String::new, |error| format!(", and {error}"))
 )]
 pub struct Failed {
-    /// The first few, by family and key.
+    /// The first few damaged records, ordered by family and key.
     pub damages: Vec<Damage>,
-    /// How many damaged records were met in all.
+    /// The total number of damaged records found.
     pub number: u64,
-    /// Why some family could not be read to its end, when that is so: then the number is a lower bound.
+    /// The error that ended the scan of a family early, if any. `number` is then a lower bound.
     pub unreadable: Option<StoreError>,
 }
 
-/// Says whether a value that is whole may be served: an error as a read would give it.
+/// Checks whether an intact value may be served. Returns the error that a read of the value would return.
 pub type Inspect<'a> = dyn Fn(Family, &Bytes) -> Result<(), StoreError> + 'a;
 
-/// Reads everything in `view`, and shows `inspect` every value; ends early when `stop` is set.
+/// Reads every record in `view`, and passes each value to `inspect`. Ends early when `stop` is set.
 ///
 /// # Errors
-/// [`Unverified::Failed`] when a record is damaged or the engine finds its files so; [`Unverified::Refused`]
-/// at the first record of a newer format, and when the system refuses to read; [`Unverified::Stopped`].
+/// [`Unverified::Failed`] if a record or an engine file is damaged; [`Unverified::Refused`] at the first record of a newer format,
+/// or if the operating system rejects a read; [`Unverified::Stopped`].
 pub fn verify(
     view: &dyn View,
     stop: &AtomicBool,
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stops_at_the_next_record_when_told_to() {
+    fn verification_stops_at_the_next_record_on_request() {
         let stop = AtomicBool::new(false);
         let counting = std::cell::Cell::new(0);
         let stopped = verify(&*filled(), &stop, &|_, _| {
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(counting.get(), 2);
     }
 
-    /// A store that the system does not let it read.
+    /// A store whose reads fail with this error number.
     struct Refusing(i32);
 
     impl View for Refusing {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_the_system_is_no_damage_and_a_missing_file_or_a_failing_device_is() {
+    fn a_missing_file_or_failing_device_is_damage_but_other_io_errors_are_not() {
         let verified = |number| {
             let stop = AtomicBool::new(false);
             verify(&Refusing(number), &stop, &|_, _| Ok(()))

@@ -89,8 +89,8 @@ macro_rules! durability {
             }
 
             #[test]
-            fn a_failed_sync_stops_writes_for_good() {
-                let case = concat!(module_path!(), "::a_failed_sync_stops_writes_for_good");
+            fn a_failed_sync_stops_writes_permanently() {
+                let case = concat!(module_path!(), "::a_failed_sync_stops_writes_permanently");
                 disk::with_private_mounts(case, || crash::failed_sync($engine));
             }
 

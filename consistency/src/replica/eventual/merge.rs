@@ -32,7 +32,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether a row of a backup may come in; any other command may. Later writes of this node lie above its stamp.
+    /// Validates a row from a backup, and advances the clock so that later local writes have higher stamps. Other commands always pass.
     pub(crate) fn admit_merge(&mut self, command: &Command) -> Result<(), Refusal> {
         let Command::Merge(row, _, state) = command else {
             return Ok(());
@@ -58,8 +58,8 @@ impl Replica {
         })
     }
 
-    /// Whether a row of a backup holds nothing but what was deleted here since. Where the deletion is forgotten nothing says so any
-    /// more, but all that this cluster had written by then was applied here, save what was lost.
+    /// Whether a row from a backup contains only data that has since been deleted here. The tombstone may already be collected. In
+    /// that case, this node had applied all earlier writes of this cluster, except for lost writes.
     pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
         let Command::Merge(row, cluster, state) = command else {
             return false;
@@ -82,14 +82,14 @@ impl Replica {
                 let unknown = lost(written) || self.is_late(row.shard(), state);
                 let was_here = match register.marker.tag {
                     Tag::Entry(dot) => held.applied(dot.origin) >= dot.seq,
-                    // A quorum has it.
+                    // A quorum has stored a strong write.
                     Tag::Strong(..) => true,
                 };
                 written <= gone && (was_here || !unknown)
             }
             State::Element(element) => {
                 let applied = |dot: Dot| held.applied(dot.origin) >= dot.seq;
-                // A removal of what is there is news.
+                // Removing an element that exists here is a change, so it must be merged.
                 let removes = !element.is_live() && (is_there || !element.removed_are(applied));
                 !removes && element.adds().all(applied) && element.strong_add_before(gone)
             }
@@ -98,9 +98,10 @@ impl Replica {
         known && gone > Hlc::ZERO && *cluster == self.topology.cluster
     }
 
-    /// What a row of this cluster merges in. Where deletions were forgotten since, it must not bring back what they had seen, and what
-    /// they had not seen is a write of its own: its version has to be above theirs, and below all newer ones. What comes from
-    /// an outdated store (`membership/rejoin/stores`) is named by the entry that merges it: nobody will ever apply the old one.
+    /// Returns the state to merge for a row that this cluster wrote. If tombstones have been collected since, the merge must not
+    /// restore the writes that they deleted. A write that they did not cover counts as a new write, with a version above the
+    /// tombstones and below all newer writes. A write from an outdated store (`membership/rejoin/stores`) takes the dot of the
+    /// merging entry, because no replica will ever apply its original entry.
     pub(crate) fn merged_at_home(
         &self,
         row: &Row,
@@ -115,7 +116,7 @@ impl Replica {
             State::Register(mut register) => {
                 let forgotten = record.is_none_or(|it| it.retired);
                 let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
-                // Its strong version may be of a row that was forgotten since. Later writes have begun at 0 again, and would lose.
+                // The strong version may belong to a row whose tombstone was collected. Later writes restarted at 0, and would lose.
                 let (was, here) = (
                     register.marker.strong_version,
                     record.map_or(0, |it| it.state.strong_version()),
@@ -169,7 +170,7 @@ impl Replica {
         state
     }
 
-    /// What a cluster's state of a row is here.
+    /// Converts a row's state from `cluster` to its equivalent in this cluster.
     pub(crate) fn merged_here(&self, cluster: ClusterId, state: &State) -> State {
         let here = match self.rules.broken(Mutant::ForeignChainMerged) {
             true => cluster,

@@ -30,15 +30,15 @@ use crate::replica::step::{Turn, damaged};
 use crate::replica::tally::{StatedLogs, since};
 use crate::replica::{Replica, Timer};
 
-/// Up to when the peers' writes were known here when that was written down last.
+/// The peers' closed timestamps, as last stored.
 ///
-/// Said of every shard at once: where one lags, of the moment before. The record goes into a batch
-/// behind or with the entries it counts on, so a store that holds it holds them. Without it a restart
-/// would forget that nothing of a region is missing, and only that region could tell.
+/// Each value holds for all shards, so a lagging shard keeps it at an earlier time. The record is written with or after the entries
+/// on which it depends, so a store that has the record also has those entries. Without the record, a restarted node could not know
+/// that it has all writes of a region until that region is reachable.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ClosedTimestamps {
     known: BTreeMap<NodeId, Hlc>,
-    /// Not written again before.
+    /// The earliest time of the next write.
     due: Duration,
 }
 
@@ -57,7 +57,7 @@ impl Encode for ClosedTimestamps {
 }
 
 impl Replica {
-    /// Takes up what an earlier start knew; not where the store may have lost what that rests on.
+    /// Loads the stored closed timestamps, unless the store may have lost the entries on which they depend.
     pub(crate) fn restore_closed_timestamps(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         self.restore_vouched(reader)?;
         let stored = reader.get(Family::Meta, layout::SAFE)?;
@@ -74,7 +74,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Writes down what is known now, once in a while.
+    /// Stores the current closed timestamps if the interval has passed.
     pub(crate) fn store_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if now < self.sessions.closed_timestamps.due {
@@ -82,7 +82,7 @@ impl Replica {
         }
         self.sessions.closed_timestamps.due =
             now + Duration::from_millis(CLOSED_TIMESTAMPS_STORE_MS);
-        // A peer may write only to shards that are not held here, and this node be its last witness (`start`).
+        // A peer may write only to shards that this node does not hold, and this node may still be its last witness (`start`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
@@ -103,7 +103,7 @@ impl Replica {
         }
     }
 
-    /// A peer's closed timestamp is this for all shards, also after a restart, and also where it was a later one.
+    /// Sets and stores a peer's closed timestamp for all shards, even if that lowers it.
     pub(crate) fn set_closed_timestamp(&mut self, turn: &mut Turn<'_>, node: NodeId, hlc: Hlc) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.know_only(hlc);
@@ -125,7 +125,6 @@ impl Replica {
         self.set_timer(self.sessions.heartbeat_due, Timer::Heartbeat);
     }
 
-    /// Sends one heartbeat.
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         let now = turn.now.monotonic;
         let urgent = self.somebody_waits() || self.listens_to(to);
@@ -193,7 +192,8 @@ impl Replica {
         self.send(turn, to, Message::Heartbeat(heartbeat));
     }
 
-    /// What the next heartbeat states of this node's logs, relative to which one, and where the one behind it goes on.
+    /// Returns the number of the heartbeat on which the next heartbeat builds, the log positions to report, and where the following
+    /// part continues if the list is split.
     fn statement_to(&self, to: NodeId) -> (u64, StatedLogs) {
         let Some(peer) = self.peers.get(&to) else {
             return (0, StatedLogs::default());
@@ -205,14 +205,15 @@ impl Replica {
         let part = self.assigned(to, from, self.retention.heartbeat_logs);
         match (part, peer.last_ping) {
             (part, _) if part.1.is_none() || peer.takes_more => (peer.echoed, part),
-            // Whether it knows of parts is not known yet: this one states nothing, and nobody believes it.
+            // It is not yet known whether the peer supports split lists. This heartbeat lists nothing, and the peer does not believe it.
             (_, None) => (u64::MAX, StatedLogs::default()),
-            // It is of version 0.1.0, which does not.
+            // The peer runs version 0.1.0, which does not support split lists.
             (_, Some(_)) => (peer.echoed, self.assigned(to, from, usize::MAX)),
         }
     }
 
-    /// Who is outdated is to know that it is heard: it begins anew when it has heard that others vote.
+    /// Acknowledges the heartbeat of a node with an outdated store. That node restarts with an empty store once it learns that
+    /// other nodes are voting.
     pub(crate) fn answer_outdated(&mut self, turn: &Turn<'_>, from: NodeId, heartbeat: &Heartbeat) {
         let now = turn.now.monotonic;
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -221,14 +222,14 @@ impl Replica {
         if let Some(echo) = heartbeat.echo {
             peer.take_echo(echo.ping, Duration::from_micros(echo.held_us), now);
         } else if !self.rules.broken(Mutant::OutdatedEchoKept) {
-            // It has forgotten our heartbeats, and believes none that rests on one of them.
+            // The peer has forgotten our heartbeats, so it would not believe a heartbeat that builds on them.
             peer.forget_echo();
         }
         peer.believe(heartbeat.ping, false, now);
         (peer.votes, peer.lost) = (false, true);
     }
 
-    /// What a heartbeat states is known to be missing here, or here: from then on its clock counts.
+    /// Records which of the entries that a heartbeat lists are missing here, and advances the sender's closed timestamp.
     pub(crate) fn believe_heartbeat(
         &mut self,
         turn: &Turn<'_>,
@@ -244,7 +245,7 @@ impl Replica {
             return;
         };
         peer.believe(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
-        // A heartbeat may be read after newer ones, when a link stands anew. Its ends, and its word for silent writers, hold at its own clock only.
+        // After a reconnect, a heartbeat may arrive after newer ones. Its log ends and its vouching are valid only up to its own clock.
         if heartbeat.votes && !self.rules.broken(Mutant::OvertakenBelieved) {
             peer.know_at_most(hlc);
         }
@@ -258,7 +259,7 @@ impl Replica {
             else {
                 continue;
             };
-            // A log may have ended before what was stated of it earlier. A store that came back shorter takes nothing back.
+            // A log may end before a position that was reported earlier. A report from a truncated store must not lower the position.
             let may_end = heartbeat.votes && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {
@@ -275,7 +276,7 @@ impl Replica {
             let behind = peer.behind_in(shard, before);
             behind.roster = behind.roster.max(version);
         }
-        // Who does not vote may have lost entries of its own: what it states is not all it wrote.
+        // A node that is not voting may have lost its own entries, so its list may be incomplete.
         let trusted = heartbeat.votes || self.rules.broken(Mutant::TrustsWhoeverStarts);
         if trusted && (!heartbeat.more || self.rules.broken(Mutant::PartBelieved)) {
             peer.known = PeerClosedTimestamp {

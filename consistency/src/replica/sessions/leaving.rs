@@ -61,7 +61,7 @@ impl Replica {
             return job.entry.is_some()
                 && !self.placement_of(shard).target().contains(self.me.node);
         };
-        // Reads and retries are taken back when a link closes.
+        // Reads and retries are handled locally again when a link closes.
         !request.command.is_read()
             && self.node_of_first_attempt(request).is_none()
             && self.peers.get(&target).is_some_and(|it| it.reachable(now))

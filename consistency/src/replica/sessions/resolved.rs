@@ -24,59 +24,59 @@ use crate::replica::step::Turn;
 /// A log, and the sequence number and timestamp of its last applied entry.
 type LogEnd = (ShardId, Origin, (Seq, Hlc));
 
-/// When a change is told.
+/// When a change stream delivers a change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ChangeLevel {
-    /// When this region shows it.
+    /// When the change is visible in this region.
     Eventual,
-    /// When every replica holds it.
+    /// When every replica holds the change.
     Stable,
-    /// When this region knows that it is chosen, unless a newer chosen version of its row was told.
+    /// When this region knows that the version is chosen, unless a newer chosen version of the row was already delivered.
     Strong,
 }
 
-/// How far a keyspace's changes can be told from a store that durably holds all that the replica has written so far.
+/// The times up to which a keyspace's changes can be delivered, once all of the replica's writes so far are durable.
 #[derive(Clone, Debug)]
 pub struct Resolved {
-    /// Of which keyspace.
+    /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// Its shards that are read here, in order. All else is about these only.
+    /// The keyspace's shards that this node reads, in order. The other fields cover only these shards.
     pub shards: Vec<ShardId>,
-    /// The resolved time of each region, and the stage of moves.
+    /// The resolved timestamp of each region, and the rebalancing stage.
     pub times: Context,
-    /// Everything that was acknowledged longer ago than this is within those times; `None` where that is not known.
+    /// `times` covers every write that was acknowledged longer ago than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
-    /// Whether the times go no further than the stable time.
+    /// Whether `times` is limited to the stable timestamp.
     pub is_stable: bool,
-    /// Whether only chosen versions are told.
+    /// Whether only chosen versions are delivered.
     pub is_strong: bool,
-    /// The nodes that hold up stable times, where they are late.
+    /// The lagging nodes that hold back the stable timestamp.
     pub waits_for: Vec<NodeId>,
     /// See [`Resolved::without_quorum`].
     without_quorum: Vec<ShardId>,
-    /// The clock of each region's newest entry that is applied.
+    /// The timestamp of each region's newest applied entry.
     applied: Context,
     /// The last applied entry of each log that has one, ordered by shard. The store has the same positions, but a scan of those
     /// records passes all of their overwritten versions.
     pub(crate) log_ends: Arc<[LogEnd]>,
-    /// Regions that may write. Of the others all is here.
+    /// The regions that may write. All writes of the other regions are applied here.
     pub(crate) writers: BTreeSet<RegionId>,
-    /// The times in which regions lost writes with a disk.
+    /// The time ranges in which regions lost writes with a disk.
     pub(crate) gaps: Vec<(RegionId, Gap)>,
     /// The gaps of the other nodes. Such a node may have written to these shards before rebalancing.
     pub(crate) former_gaps: Vec<(RegionId, Gap)>,
-    /// The stage in which a node of each region was given up last.
+    /// For each region, the last stage in which one of its nodes was removed by force.
     pub(crate) given_up: BTreeMap<RegionId, u64>,
-    /// What ends by itself is compared with this.
+    /// The time at which expiry is evaluated.
     pub(crate) moment: Hlc,
-    /// Rows that ended up to then may be forgotten.
+    /// Rows that expired up to this time may have been collected.
     pub(crate) forgotten: Hlc,
     /// The tombstones of rows that were deleted up to this time may have been collected.
     pub(crate) retired: Hlc,
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
-    /// Those of the replica.
+    /// The replica's rules.
     pub rules: Rules,
 }
 
@@ -92,7 +92,7 @@ impl Resolved {
         &self.without_quorum
     }
 
-    /// Whether an entry may lie between some times and these.
+    /// Whether there may be an entry between `since` and the resolved timestamps.
     pub fn has_news(&self, since: &Context) -> bool {
         let told = |region| match self.rules.broken(Mutant::NewsByNewestRegion) {
             true => since.newest(),
@@ -102,7 +102,7 @@ impl Resolved {
         times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
     }
 
-    /// A clock value made of each resolved time, in the same stage.
+    /// Maps each resolved timestamp to a new value, and keeps the stage.
     pub(crate) fn each(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
         let mut times = Context::new();
         for (region, time) in self.times.iter() {
@@ -126,7 +126,7 @@ impl Replica {
     /// The resolved times of a keyspace, for readers at one level.
     ///
     /// # Errors
-    /// A refusal where this node has lost data, keeps no history, or reads no shard of the keyspace.
+    /// This node has lost data, keeps no history, or reads no shard of the keyspace.
     pub fn resolved(
         &self,
         now: Now,
@@ -197,7 +197,8 @@ impl Replica {
             topology: self.topology.clone(),
             rules: self.rules,
         };
-        // A restart may issue again what lies beyond the reserve. And who begins to write has taken over this clock.
+        // Stay within the clock's reserved bound, because a restart may reissue later timestamps. A new writer has already adopted
+        // this clock.
         let latest = match self.rules.broken(Mutant::ResolvedBeyondReserve) {
             true => self.clock.moment(now),
             false => self.clock.within_reserve(),
@@ -214,7 +215,7 @@ impl Replica {
         Ok(resolved)
     }
 
-    /// Up to when all is applied that the writers of one region wrote to a shard.
+    /// The time up to which all writes of one region's writers to a shard are applied.
     fn resolved_in(&self, shard: ShardId, held: &Shard, writers: &[NodeId]) -> Hlc {
         let open = writers.iter().filter(|it| !held.is_closed(**it));
         let closed = open.map(|it| self.closed_timestamp(shard, *it));
@@ -223,7 +224,7 @@ impl Replica {
         closed.chain(unfinished).min().unwrap_or(Hlc(u64::MAX))
     }
 
-    /// Notes the newest entries. A region that writes no more is resolved up to the last that is known of it.
+    /// Records each region's newest applied entry. A region that has stopped writing is resolved up to its last known entry or gap.
     fn add_applied(&self, read: &[(ShardId, &Shard)], resolved: &mut Resolved) {
         let mut newest: BTreeMap<NodeId, Hlc> = BTreeMap::new();
         for (origin, log) in read.iter().flat_map(|it| &it.1.logs) {
@@ -244,7 +245,7 @@ impl Replica {
         }
     }
 
-    /// Somebody reads changes here from now on, or nobody any more. Said again, it brings the own resolved time up to now.
+    /// Records whether a change stream is being read on this node. Every call also advances the local resolved timestamp to now.
     pub(crate) fn on_listening(&mut self, turn: &mut Turn<'_>, listens: bool) {
         self.sessions.listens = listens;
         self.clock.read(turn.now);
@@ -256,8 +257,8 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// Whether changes wait for a peer's heartbeats. The only node of a region resolves its entries with the pushes that bring them;
-    /// one of several holds up those of its neighbours.
+    /// Whether change streams need a peer's heartbeats. If the peer is the only node of its region, its entries resolve themselves
+    /// as they arrive. Otherwise, an idle peer holds back the entries of the region's other nodes.
     pub(super) fn listens_to(&self, node: NodeId) -> bool {
         let region = || self.topology.regions.get(&self.topology.region_of(node)?);
         self.sessions.listens && region().is_some_and(|it| it.len() > 1)

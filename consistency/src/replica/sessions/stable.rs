@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::peer::Peer;
 
 impl Replica {
-    /// Up to when this node has applied all that anybody wrote to its shards; `None` where it can not say so.
+    /// The time up to which this node has applied all writes to all of its shards, or `None` if that is unknown.
     pub(super) fn applied_everywhere(&self) -> Option<Hlc> {
         if !self.votes() || self.has_missed() {
             return None;
@@ -50,7 +50,7 @@ impl Replica {
         !peer.shared.is_empty() && (!self.is_outdated(node) || is_evicted_writer)
     }
 
-    /// How far the peer is behind that has applied least, of those that have said it.
+    /// The lag of the slowest peer, among the peers that have reported their progress.
     pub(crate) fn stable_behind(&self) -> Duration {
         let (peers, settled) = (self.peers.iter(), self.settled_everywhere());
         let awaited = peers.filter(|(node, it)| self.holds_up_stable(**node, it, &settled));
@@ -80,7 +80,7 @@ impl Replica {
         });
     }
 
-    /// Resolved times that go no further than the stable time.
+    /// Limits resolved timestamps to the stable timestamp.
     pub(super) fn stable(&self, now: Now, mut resolved: Resolved) -> Resolved {
         let mut settled = self.settled_everywhere();
         if !settled.is_empty() {
@@ -96,7 +96,7 @@ impl Replica {
         let time = theirs.chain(own).min().unwrap_or_default();
         let behind = Duration::from_millis(resolved.moment.ms().saturating_sub(time.ms()));
         if behind > Duration::from_millis(STABLE_LATE_MS) {
-            // Who is silent holds up all that wait for its writes, too.
+            // An unresponsive node also holds back every node that waits for its writes.
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
                 says_nothing && self.holds_up_stable(**node, it, &settled)

@@ -36,29 +36,29 @@ use crate::topology::Topology;
 
 use crate::replica::Replica;
 
-/// How far a wall clock is ahead of this node's monotonic one, milliseconds.
+/// How far a wall clock is ahead of this node's monotonic clock, in milliseconds.
 type Offset = i64;
 
-/// How far two clocks may be apart before one of them is taken for wrong.
+/// The largest difference between two clocks at which neither counts as wrong.
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
 
-/// Within this time a node that runs takes a step, and hears of all that it can reach.
+/// Within this time, a running node takes a step and hears from every reachable peer.
 const HEARD: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 
-/// What two nodes may lose of a time by counting in whole milliseconds. A time that goes to and fro must not gain by it.
+/// The rounding error of two nodes that count in whole milliseconds. A time that they pass back and forth must not advance by it.
 const ROUNDED: Offset = 2;
 
-/// What a clock shows, as far as its words tell.
+/// The bounds of a peer's clock, derived from its heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ClockReading {
     least: Offset,
     most: Offset,
-    /// When the last word came.
+    /// When the last heartbeat arrived.
     at: Duration,
 }
 
 impl ClockReading {
-    /// What both say together. If they contradict each other the clock was set in between, and the newer one counts.
+    /// Combines two readings. If they contradict each other, the clock was set in between, and the newer reading wins.
     fn then(self, newer: ClockReading) -> ClockReading {
         let both = ClockReading {
             least: self.least.max(newer.least),
@@ -72,18 +72,18 @@ impl ClockReading {
     }
 }
 
-/// What the clocks of a majority of regions show, whatever this node's does.
+/// The bounds of the clocks of a majority of regions, not counting this node's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct MajorityClocks {
-    /// They show at least this.
+    /// The lower bound.
     least: Offset,
-    /// They show no more than this, if their words took no time.
+    /// The upper bound if the heartbeats had no transit time.
     soonest: Offset,
-    /// They show no more than this in any case.
+    /// The upper bound for any transit time.
     most: Offset,
 }
 
-/// A time that was reached at some moment, and goes on from there a little slower than a clock.
+/// A time that was reached at some moment, and that advances from there a little more slowly than a clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ReachedTime {
     offset: Offset,
@@ -103,12 +103,12 @@ impl ReachedTime {
     }
 }
 
-/// What a heartbeat tells of the time, milliseconds since 1970.
+/// The times in a heartbeat, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HeartbeatTime {
-    /// What its sender's own clock shows.
+    /// The sender's own clock.
     pub(crate) clock_ms: u64,
-    /// The agreed time; 0 from who knows none.
+    /// The agreed time, or 0 if the sender does not know it.
     pub(crate) agreed_ms: u64,
 }
 
@@ -121,24 +121,25 @@ pub(crate) struct Time {
     regions: Vec<Vec<NodeId>>,
     heard: BTreeMap<NodeId, ClockReading>,
     others: Option<MajorityClocks>,
-    /// Whether a majority was heard since the start, this node counted in.
+    /// Whether a majority, counting this node, has been heard since startup.
     has_company: bool,
     opened: Duration,
-    /// How long writes wait for the others then.
+    /// How long after startup writes wait for the peers' clocks.
     patience: Duration,
-    /// What this node's clock shows, and when that was read.
+    /// This node's wall clock, as read at `looked_at`.
     shown: Offset,
     looked_at: Duration,
-    /// What was gone by when the clock last was believed and not behind that.
+    /// The time that this node used when its clock was last trusted and had not been set back.
     reached: ReachedTime,
-    /// The latest that a majority has shown.
+    /// The latest time that a majority has shown.
     agreed: ReachedTime,
-    /// The latest that may be the present, as far as this node knows.
+    /// The upper bound of the current time, as far as this node knows.
     present: Offset,
 }
 
 impl Time {
-    /// The time of a start. The one before had durably reserved its clock up to `reserved`, and knew of the time `agreed`.
+    /// Creates the state at startup. The previous process had durably reserved its clock up to `reserved`, and knew the agreed time
+    /// `agreed`.
     pub(crate) fn new(
         me: NodeId,
         topology: &Topology,
@@ -148,7 +149,7 @@ impl Time {
         now: Now,
     ) -> Time {
         let stored = |wall_ms| ReachedTime::new(Now { wall_ms, ..now });
-        // What was reserved had not come yet.
+        // The reserved bound was ahead of the actual time.
         let reached = stored(reserved.ms().saturating_sub(CLOCK_RESERVE_MS));
         let forgets = rules.broken(Mutant::AgreedTimeForgotten);
         let mut time = Time {
@@ -166,7 +167,7 @@ impl Time {
             agreed: stored(if forgets { 0 } else { agreed.ms() }),
             present: offset(now).max(reached.offset),
         };
-        // A clock that goes on from where it was can not be far off.
+        // A clock that is close to its value before the restart cannot be far off.
         let away_ms = now.wall_ms.abs_diff(reserved.ms());
         let can_be_overruled = time.of_majority(|node| (node != me).then_some(0)).is_some();
         match away_ms > CLOCK_TRUSTED_MS && can_be_overruled {
@@ -176,12 +177,12 @@ impl Time {
         time
     }
 
-    /// The clocks of these nodes count from now on.
+    /// Uses the clocks of this topology's nodes from now on.
     pub(crate) fn go_by_regions(&mut self, topology: &Topology) {
         self.regions = topology.regions.values().cloned().collect();
     }
 
-    /// A peer tells the time at which its word left, at most `trip` ago. True when it completes the first majority.
+    /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this completes the first majority.
     pub(crate) fn hear(
         &mut self,
         peer: NodeId,
@@ -214,8 +215,8 @@ impl Time {
         std::mem::replace(&mut self.others, others).is_none() && others.is_some()
     }
 
-    /// Reads this node's clocks. Time in which it took no step may not have passed at all, as when a machine is resumed with a
-    /// wrong clock: it does not carry the agreed time on, since all others would believe that.
+    /// Reads this node's clocks. A long time without a step may not have passed at all, for example when a machine resumes with a
+    /// wrong clock. Such a time does not advance the agreed time, because all other nodes would adopt the result.
     fn look(&mut self, now: Now) {
         self.shown = offset(now);
         let last = std::mem::replace(&mut self.looked_at, now.monotonic);
@@ -224,10 +225,10 @@ impl Time {
         self.agreed.at += unseen;
     }
 
-    /// Moves the agreed time on to what a majority shows now that this peer was heard, or to what the peer knows of it.
+    /// Advances the agreed time to the time that a majority now shows, or to the peer's agreed time if that is later.
     fn agree(&mut self, peer: NodeId, of_peer: Offset, now: Duration) {
-        // A clock that was not heard lately may have been set since. It bears out the agreed time only as far as two that do not
-        // share a region's source of time have carried it on: this node's monotonic one, and the peer's.
+        // A clock without a recent heartbeat may have been set since. It supports the agreed time only as far as two clocks that do
+        // not share a region's time source confirm: this node's monotonic clock and the peer's clock.
         let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
         let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
         let borne_out = match self.heard.get(&peer).filter(|_| is_far) {
@@ -263,8 +264,8 @@ impl Time {
         }
     }
 
-    /// What this node's clock shows, or would if it had not been set back: this is what others are told. What is left within the
-    /// bound is made up for at once: hybrid clocks stand still for so long.
+    /// The clock that this node reports to its peers: its wall clock, or the value it would have if it had not been set back. Once
+    /// the difference is within `APART_MAX`, the wall clock is used directly, and hybrid clocks pause until it catches up.
     fn own(&self, now: Duration) -> Offset {
         let kept = self.reached.slowed(now);
         match kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {
@@ -273,7 +274,7 @@ impl Time {
         }
     }
 
-    /// The time of a step at which the wall clock shows this, and the latest that may be the present.
+    /// Takes the clock readings of a step. Returns the time that the step uses, and the upper bound of the current time.
     pub(crate) fn go_by(&mut self, now: Now) -> (Now, Now) {
         self.look(now);
         let now = now.monotonic;
@@ -285,7 +286,7 @@ impl Time {
             _ => own,
         };
         if self.is_unsure(now) {
-            // The hybrid clock waits meanwhile, so nothing is reached.
+            // The hybrid clock waits meanwhile, so `reached` does not advance.
         } else if self.is_leap(gone, now) {
             gone = self.reached.slowed(now).max(agreed);
         } else if own == self.shown || gone < own {
@@ -299,7 +300,7 @@ impl Time {
         (at(now, gone), at(now, self.present))
     }
 
-    /// Whether a time is far ahead of all that this node went by or knows to be agreed, while a majority could bear it out.
+    /// Whether a time is far ahead of both the times that this node has used and the agreed time, although a majority could confirm it.
     fn is_leap(&self, time: Offset, now: Duration) -> bool {
         let is_alone = !self.has_company && now >= self.opened + HEARD;
         let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
@@ -307,12 +308,12 @@ impl Time {
         is_far && !is_alone && leaps == [false; 2]
     }
 
-    /// The latest time that this node takes for the present.
+    /// The upper bound of the current time.
     pub(crate) fn present_ms(&self) -> Offset {
         self.present
     }
 
-    /// What others are told.
+    /// The times that this node puts in a heartbeat.
     pub(crate) fn told(&self, now: Duration) -> HeartbeatTime {
         HeartbeatTime {
             clock_ms: at(now, self.own(now)).wall_ms,
@@ -320,19 +321,19 @@ impl Time {
         }
     }
 
-    /// Whether others may be about to contradict this node's clock: it has just started and has not heard a majority. What is
-    /// written by a clock that was wrong since the machine booted would lie in the future for as long as that was ahead.
+    /// Whether peers may soon contradict this node's clock, because the node has just started and has not heard from a majority. If
+    /// the clock has been ahead since boot, a write would get a timestamp in the future.
     pub(crate) fn is_unsure(&self, now: Duration) -> bool {
         self.others.is_none() && now < self.sure_at()
     }
 
-    /// From then on this node goes by some time, whoever was heard.
+    /// When this node stops waiting for its peers' clocks.
     pub(crate) fn sure_at(&self) -> Duration {
         self.opened + self.patience
     }
 
-    /// How far this node's wall clock surely is ahead of those of a majority, milliseconds, negative when it is behind.
-    /// `None` where there is no majority without this node, unless it goes by another time than its clock's.
+    /// The minimum by which this node's wall clock is ahead of a majority, in milliseconds. Negative if it is behind. `None` if
+    /// there is no majority without this node, unless the node is using a time other than its own clock.
     pub(crate) fn off_ms(&self) -> Option<i64> {
         let Some(MajorityClocks { least, most, .. }) = self.others else {
             let off = self.shown - self.present;
@@ -343,13 +344,13 @@ impl Time {
 }
 
 impl Replica {
-    /// Whether writes are refused because this node's clock is so far ahead that they would have to wait for long.
+    /// Whether writes are rejected because this node's clock is so far ahead that they would wait too long.
     pub(crate) fn is_far_ahead(&self) -> bool {
         self.clock.ahead() > Duration::from_millis(CLOCK_WAITED_MS)
     }
 
-    /// Until when writes have to wait: this node is not sure of the time yet, or others would not take what it writes now, since
-    /// a quick restart left its clock a moment ahead.
+    /// The time until which writes must wait. Either this node is not yet sure of the time, or a quick restart has left its clock
+    /// slightly ahead, so that peers would reject its writes.
     pub(crate) fn early_until(&self, now: Duration) -> Option<Duration> {
         let ahead = self.clock.ahead();
         match self.time.is_unsure(now) {
@@ -359,13 +360,13 @@ impl Replica {
     }
 }
 
-/// The highest value that more than half of them reach; who is not known reaches none.
+/// The highest value that more than half of `values` reach. `None` is lower than any value.
 fn reached_by_most(mut values: Vec<Option<Offset>>) -> Option<Offset> {
     values.sort_unstable_by(|a, b| b.cmp(a));
     values.get(majority(values.len()) - 1).copied().flatten()
 }
 
-/// Half the range is plenty: sums stay within it.
+/// Converts a duration to an offset. An overflow gives a value well below the maximum, so that sums stay in range.
 fn millis(time: Duration) -> Offset {
     Offset::try_from(time.as_millis()).unwrap_or(Offset::MAX / 4)
 }
@@ -375,7 +376,7 @@ fn offset(now: Now) -> Offset {
     wall.min(Offset::MAX / 4) - millis(now.monotonic)
 }
 
-/// The moment at which a wall clock that is so far ahead shows what it does.
+/// The clock readings at time `monotonic` for a wall clock with this offset.
 pub(crate) fn at(monotonic: Duration, offset: Offset) -> Now {
     let wall_ms = u64::try_from(millis(monotonic) + offset).unwrap_or(0);
     Now { monotonic, wall_ms }

@@ -24,8 +24,9 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 
 impl Replica {
-    /// What a heartbeat states of a shard replaces what its sender has vouched for there; one that builds on none, everywhere. Who does not vote
-    /// may have forgotten a promise, and states all again when it does.
+    /// Replaces the sender's vouching in each shard that the heartbeat lists, or in all shards if the heartbeat builds on no
+    /// earlier one. A sender that is not voting may have forgotten a promise, so it cannot vouch. It sends its full list when it
+    /// votes again.
     pub(super) fn hear_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
         let shared = self.peers.get(&from).filter(|_| heartbeat.since == 0);
         let all = shared.into_iter().flat_map(|it| &it.shared);
@@ -45,7 +46,7 @@ impl Replica {
         }
     }
 
-    /// What a peer has stated counts no more, also for others: it is to state it all again.
+    /// Discards a peer's reported log positions and its vouching for other writers. The peer must report them again.
     pub(crate) fn forget_stated(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.forget_stated();
@@ -55,7 +56,8 @@ impl Replica {
         }
     }
 
-    /// The most that a majority's word for a writer is worth: `own` is this node's, and `of` makes it of what is known of a peer.
+    /// The highest value that a majority vouches for on behalf of a writer. `own` is this node's value, and `of` derives a peer's
+    /// value from its closed timestamp.
     fn vouched<T: Ord + Copy>(
         &self,
         shard: ShardId,
@@ -97,12 +99,12 @@ impl Replica {
         }
     }
 
-    /// Up to which clock value a peer's writes to a shard are here on the word of others.
+    /// The time up to which this node has all of a writer's entries in a shard, according to the replicas that vouch for it.
     pub(crate) fn vouched_timestamp(&self, shard: ShardId, writer: NodeId) -> Option<Hlc> {
         self.vouched(shard, writer, Hlc(u64::MAX), |it| Some(it.hlc))
     }
 
-    /// The local time at which that was all of them.
+    /// The latest local time at which this node is known, through vouching, to have had all of the writer's entries.
     pub(crate) fn vouched_fresh_at(
         &self,
         now: Duration,
@@ -112,7 +114,7 @@ impl Replica {
         self.vouched(shard, writer, now, |it| it.fresh_at)
     }
 
-    /// The same clock value for all shards that a peer writes.
+    /// The minimum vouched timestamp of a writer over all shards that it shares with this node.
     fn vouched_everywhere(&self, writer: NodeId) -> Option<Hlc> {
         let shared = self.peers.get(&writer)?.shared.iter();
         let mut each = shared.map(|it| self.vouched_timestamp(*it, writer));
@@ -120,7 +122,7 @@ impl Replica {
         each.try_fold(first, |least, it| Some(least.min(it?)))
     }
 
-    /// Writes those down: after a restart a region that is away could not tell them again.
+    /// Stores the vouched timestamps, because an unreachable region could not send them again after a restart.
     pub(super) fn store_vouched(&mut self, turn: &mut Turn<'_>) {
         let (before, of) = (&self.sessions.vouched, self.shards_held());
         let each = self.peers.keys().filter_map(|node| {
@@ -138,7 +140,7 @@ impl Replica {
         }
     }
 
-    /// Takes them up, if the same shards are held, and nothing was lost.
+    /// Loads the stored vouched timestamps, if this node holds the same shards and has not lost data.
     pub(super) fn restore_vouched(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         let stored: VouchedTimestamps = read_meta(reader, layout::VOUCHED)?.unwrap_or_default();
         if stored.of == self.shards_held() && !self.is_lost() {
@@ -151,7 +153,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What tells these shards from later ones, in which a writer may have needed other neighbours.
+    /// Identifies the current set of shards. In a later set, other replicas may have to vouch for a writer.
     fn shards_held(&self) -> (u64, u64) {
         (self.moves().since, self.topology.keyspaces.len() as u64)
     }
@@ -160,7 +162,7 @@ impl Replica {
 /// The closed timestamps that were vouched for in all shards.
 #[derive(Debug, Default)]
 pub(super) struct VouchedTimestamps {
-    /// Which shards those were: the stage of a move, and the number of keyspaces.
+    /// Identifies those shards by the rebalancing stage and the number of keyspaces.
     of: (u64, u64),
     writers: BTreeMap<NodeId, Hlc>,
 }

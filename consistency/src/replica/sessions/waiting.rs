@@ -49,27 +49,27 @@ const NOT_UPGRADED: &str = "this node does not hold a replica of the key, and ca
     every node reads stored format 3; try another node, or finish the upgrade";
 
 impl Replica {
-    /// Up to which clock value a node's writes to a shard are applied here.
+    /// The time up to which a node's writes to a shard are applied here.
     pub(crate) fn closed_timestamp(&self, shard: ShardId, node: NodeId) -> Hlc {
         let Some(held) = self.shards.get(&shard) else {
             return Hlc::ZERO;
         };
         if node == self.me.node {
-            // The clock rises along a log: the first entry of each is its oldest.
+            // Timestamps increase along a log, so the first entry is the oldest.
             let first = |origin: &Origin| held.uncommitted.first(*origin).map(|it| it.entry.hlc);
             let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_closed_timestamp_limit(shard));
             return match self.membership.standing() {
-                // The end of the own log is unknown: nothing is sure.
+                // The end of this node's own log is unknown.
                 Standing::Lost => Hlc::ZERO,
-                // The store may have lost what came after its newest entry, and nobody said yet.
+                // The store may have lost later entries, and the peers have not yet confirmed that it is complete.
                 Standing::Asking { .. } => before.min(self.membership.opened_newest()),
                 Standing::Voting => before,
             };
         }
         if held.placement.is_learner(self.me.node) {
-            // Peers have not stated what they wrote before they knew of this replica.
+            // The peers have not yet reported what they wrote before they knew of this replica.
             return Hlc::ZERO;
         }
         let relayed = held.relayed.get(&node).copied().unwrap_or(Hlc::ZERO);
@@ -81,7 +81,7 @@ impl Replica {
         relayed.max(known).max(vouched.unwrap_or(Hlc::ZERO))
     }
 
-    /// The regions in which a context is not covered yet, with the value wanted.
+    /// The regions in which a context is not covered yet, each with the required timestamp.
     pub(crate) fn missing(&self, shard: ShardId, context: &Context) -> Vec<(RegionId, Hlc)> {
         let is_missing =
             |(region, hlc): &(RegionId, Hlc)| !self.covers_region(shard, *region, *hlc);
@@ -104,7 +104,7 @@ impl Replica {
         })
     }
 
-    /// Whether the causes a job's session carries are applied here, and an answer is as fresh as it is wanted.
+    /// Whether this replica covers a job's session token and meets its staleness bound.
     pub(crate) fn covers_for(&self, now: Duration, id: JobId, shard: ShardId) -> bool {
         let job = self.jobs.get(&id);
         job.is_none_or(|job| self.awaited_by(now, &job.request, shard).is_none())
@@ -114,7 +114,7 @@ impl Replica {
     fn awaited_by(&self, now: Duration, request: &Request, shard: ShardId) -> Option<Awaited> {
         let is_put = matches!(request.command, Command::Put(..));
         let awaited = match request.level {
-            // An eventual request is not held to its token.
+            // An eventual request does not wait for its token.
             Level::Eventual => {
                 let wanted = request.max_staleness;
                 Awaited::freshness(wanted.filter(|it| !self.is_fresh(now, shard, *it))?)
@@ -139,7 +139,7 @@ impl Replica {
         staleness.is_some_and(|staleness| staleness <= wanted)
     }
 
-    /// Why an answer here will not be as fresh as a job wants it, however long it waits; `None` where it may be.
+    /// The error for a job whose staleness bound cannot be met here by waiting, or `None` if waiting may help.
     fn stays_stale(&self, now: Duration, id: JobId, shard: ShardId) -> Option<Refusal> {
         let wanted = self.jobs.get(&id)?.request.max_staleness?;
         if !self.votes() {
@@ -158,7 +158,7 @@ impl Replica {
         let others = others.filter(|node| !is_silent(*node));
         let mut farthest = Duration::ZERO;
         for peer in others.filter_map(|node| self.peers.get(&node)) {
-            // What a node says that lost data is not all it wrote.
+            // A node that has lost data cannot report all of its writes.
             if !peer.reachable(now) || peer.lost {
                 let why = "cannot guarantee the staleness bound because a node that may have newer writes is unreachable \
                     or has lost its data; try another region, allow more staleness, or read at another level";
@@ -175,7 +175,7 @@ impl Replica {
         })
     }
 
-    /// Reads that wait for a freshness which can not come any more are told so.
+    /// Fails the waiting reads whose staleness bound cannot be met.
     pub(crate) fn refuse_stale(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let waiting = self.sessions.waiting.jobs();
@@ -187,8 +187,9 @@ impl Replica {
         }
     }
 
-    /// Whether the stage that a client's token names lets its job go on. Of a later one than is known here, others may have written
-    /// than this node thinks: the job waits. Of one before a node was given up, the session may have seen what is lost, and is told once.
+    /// Whether the rebalancing stage in a client's token lets its job proceed. If the stage is later than this node's, there may be
+    /// unknown writers, so the job waits. If it precedes the forced removal of a node, the session may have seen lost writes, so
+    /// the job fails once with `SessionLost`.
     pub(crate) fn admits_stage(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
         let Some(job) = self
             .jobs
@@ -225,7 +226,7 @@ impl Replica {
         !is_early
     }
 
-    /// Lets a client's token name the newest stage that it or this node knows.
+    /// Sets the stage of a reply's token to the newer of the request's stage and this node's stage.
     pub(crate) fn name_stage(&self, job: &Job, result: &mut Result<Reply, Refusal>) {
         let context = context_of(result);
         if !context.is_empty() {
@@ -233,7 +234,7 @@ impl Replica {
         }
     }
 
-    /// Lets a job wait for its session's causes, and asks for them.
+    /// Makes a job wait for the writes that its session has seen, and requests them.
     pub(crate) fn wait_for_session(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let now = turn.now.monotonic;
         if let Some(refusal) = self.stays_stale(now, id, shard) {
@@ -260,7 +261,7 @@ impl Replica {
         self.forward_later(id, now + patience);
     }
 
-    /// A session waits at a shard: asks every replica of it for entries and closed timestamps.
+    /// Requests entries and closed timestamps from every replica of a shard at which a session is waiting.
     pub(crate) fn ask_around(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let now = turn.now.monotonic;
         let Some(held) = self.shards.get(&shard) else {
@@ -289,7 +290,7 @@ impl Replica {
         self.set_timer(at, Timer::Forward(id));
     }
 
-    /// How long the missing entries will take, and how long a forwarded request would.
+    /// Predicts how long the missing entries will take to arrive, and how long a forwarded request would take.
     fn predict(
         &self,
         turn: &Turn<'_>,
@@ -306,7 +307,7 @@ impl Replica {
                 .peers
                 .get(&peer)
                 .map_or(Duration::MAX, |p| p.round_trip());
-            // Entries arrive half a round trip after they were written, heartbeats right behind.
+            // Entries arrive half a round trip after they were written, and heartbeats follow immediately.
             let age = turn.now.wall_ms.saturating_sub(hlc.ms());
             let arrival = round_trip / 2 + Duration::from_millis(HEARTBEAT_BUSY_MS);
             wait = wait.max(arrival.saturating_sub(Duration::from_millis(age)));
@@ -340,17 +341,17 @@ impl Replica {
 
     /// Whether a peer can report the outcome of a write that it has received. A peer that is shutting down still can.
     fn answers_retries(&self, now: Duration, node: NodeId) -> bool {
-        // Before its first word nobody knows which start would serve the request.
+        // Until the peer's first heartbeat, it is unknown which of its startups would serve the request.
         let peer = self.peers.get(&node).filter(|it| it.last_ping.is_some());
         peer.is_some_and(|it| it.reachable(now) && !it.lost)
     }
 
-    /// Entries or closed timestamps of a shard arrived: whoever waits may be served now.
+    /// Serves the waiting requests of a shard that can proceed after new entries or closed timestamps.
     pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let now = turn.now.monotonic;
         let mut last_blocked = None;
         while let Some((queued, id)) = self.sessions.waiting.first(shard, last_blocked) {
-            // A forwarded write may be served already; a read is answered by whoever is first.
+            // A forwarded write may already have been applied. For a read, the first answer wins.
             let is_forwarded = self.sessions.forwarded.contains_key(&id);
             let job = self.jobs.get(&id);
             let Some(job) = job.filter(|it| !is_forwarded || it.request.command.is_read()) else {
@@ -380,14 +381,14 @@ impl Replica {
         );
     }
 
-    /// A node's entries of all shards are known further: whoever waits may be served now.
+    /// Serves the waiting requests of all shards that can proceed after a node's closed timestamp has advanced.
     pub(crate) fn wake_all_sessions(&mut self, turn: &mut Turn<'_>) {
         for shard in self.waited_for() {
             self.wake_sessions(turn, shard);
         }
     }
 
-    /// Whether anybody waits at this node for what others know.
+    /// Whether any request on this node is waiting for entries or closed timestamps.
     pub(crate) fn somebody_waits(&self) -> bool {
         !self.sessions.waiting.is_empty()
     }
@@ -397,7 +398,7 @@ impl Replica {
         self.sessions.waiting.shards().collect()
     }
 
-    /// A session request has waited long enough here.
+    /// Forwards a session request that has waited here too long.
     pub(crate) fn on_forward_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let waits =
             |j: &&Job| j.stage == JobStage::Session && !self.sessions.forwarded.contains_key(&id);
@@ -414,14 +415,14 @@ impl Replica {
         let newest = missing.iter().max_by_key(|(_, hlc)| *hlc);
         let target =
             newest.and_then(|(region, _)| self.nearest_in(turn.now.monotonic, *region, shard));
-        // Nobody to ask: it goes on waiting until its deadline.
+        // Without a target, the request keeps waiting until its deadline.
         if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
             turn.note(Note::SessionForwarded);
             self.forward(turn, id, target);
         }
     }
 
-    /// Hands a job to the nearest replica that may serve it, when this node is none.
+    /// Forwards a job that this node cannot serve to the nearest replica that can.
     pub(crate) fn forward_to_holder(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -455,7 +456,7 @@ impl Replica {
         !descends || self.writes_format_3()
     }
 
-    /// Hands a repeated write to the node that took its first attempt.
+    /// Forwards a retried write to the node that received its first attempt.
     pub(crate) fn ask_who_took(&mut self, turn: &mut Turn<'_>, id: JobId, node: NodeId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -505,9 +506,9 @@ impl Replica {
         self.send(turn, to, Message::Forward { id, start, request });
     }
 
-    /// Reads forwarded to a node that is not reachable any more are looked after here again: they wait
-    /// for their entries, or go to another node. A write may have been served there: nobody can tell,
-    /// and a retry is told so as if it had come now.
+    /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here, or go to
+    /// another node. A forwarded write may have been applied there, so its outcome is unknown. A retry gets the same answer as if
+    /// it had just arrived.
     pub(crate) fn take_back_forwarded(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));
@@ -530,7 +531,7 @@ impl Replica {
         }
     }
 
-    /// A peer asks us to serve a request.
+    /// Handles a request that a peer has forwarded.
     pub(crate) fn on_forward(
         &mut self,
         turn: &mut Turn<'_>,
@@ -538,7 +539,7 @@ impl Replica {
         number: u64,
         mut request: Request,
     ) {
-        // A message may be repeated on its way; the request must not.
+        // The network may duplicate a message, but the request must run only once.
         let peer = self.peers.get_mut(&from);
         if !peer.is_some_and(|peer| peer.first_forward(number)) {
             return;
@@ -557,7 +558,7 @@ impl Replica {
         }
     }
 
-    /// A request that another node surely did not apply may be tried again here.
+    /// Allows a local retry of a request that another node definitely did not apply.
     fn forget_elsewhere(&mut self, id: JobId, result: &Result<Reply, Refusal>) {
         let refused = result.as_ref().is_err_and(|r| r.applied == Applied::No);
         if let Some(job) = self.jobs.get(&id).filter(|_| refused)
@@ -568,7 +569,7 @@ impl Replica {
         }
     }
 
-    /// Whether the node to which a job was forwarded serves its shard no more, and another one may be asked.
+    /// Whether the node to which a job was forwarded has stopped serving the shard, so that the job may go to another node.
     fn has_moved_on(&self, id: JobId, from: NodeId) -> bool {
         self.jobs.get(&id).is_some_and(|job| {
             let placement = self.placement_of(job.request.command.shard());
@@ -577,7 +578,7 @@ impl Replica {
         })
     }
 
-    /// A forwarded request came back.
+    /// Handles the reply to a forwarded request.
     pub(crate) fn on_forwarded(
         &mut self,
         turn: &mut Turn<'_>,
@@ -586,7 +587,7 @@ impl Replica {
         mut result: Result<Reply, Refusal>,
     ) {
         let id = JobId(number);
-        // Only who was asked last may answer.
+        // Only the most recent target of the request may reply.
         if self.sessions.forwarded.get(&id) != Some(&from) {
             return;
         }

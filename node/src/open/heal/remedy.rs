@@ -1,4 +1,4 @@
-//! Decides what a node must give up because of damaged tables.
+//! Decides which data a node must discard because of damaged tables.
 //!
 //! | Lost records | If other nodes vote on the shard | If this node is its only voter |
 //! | --- | --- | --- |
@@ -17,7 +17,7 @@ use hansa_consistency::replica::{Discard, only_voter_shards};
 use crate::settings::Names;
 use crate::store::damage::DamagedTable;
 
-/// What a node gives up.
+/// The data that a node discards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Cure {
     Discard(Discard),
@@ -110,7 +110,7 @@ impl Remedy {
         }
     }
 
-    /// Whether the node may heal without its operator, because peers have everything that it gives up.
+    /// Whether the node may heal without its operator, because peers have everything that it discards.
     pub(crate) fn is_automatic(&self) -> bool {
         self.cure.is_some() && self.only_copy.is_empty()
     }

@@ -64,7 +64,7 @@ fn startup_reads_the_rows_only_on_request_or_suspicion_and_never_forgets_damage(
 
     flip_bit(&fixture);
     assert!(!start(&fixture, None).unwrap().is_verified);
-    // The first refusal is of a requested full verification, and the second follows from the first.
+    // The first error comes from a requested full verification. The second comes from the marker that the first left.
     for text in [refusal(fixture.open()), refusal(start(&fixture, None))] {
         assert!(text.contains("hansa serve --rebuild"), "{text}");
     }

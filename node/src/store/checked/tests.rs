@@ -9,7 +9,7 @@ use super::super::raw::Visit;
 use super::*;
 use crate::store::verify::{Unverified, verify};
 
-/// A raw store whose calls can be made to fail, and which remembers how often the engine was asked.
+/// A raw store whose calls can be made to fail, and which counts the calls to the engine.
 #[derive(Default)]
 struct Faulty {
     inner: MemoryStore,
@@ -87,13 +87,13 @@ fn put(key: &'static [u8], value: &'static [u8]) -> Write {
 }
 
 #[test]
-fn after_a_failed_sync_every_write_is_refused_and_reads_go_on() {
+fn a_failed_sync_rejects_all_later_writes_but_not_reads() {
     let store = store();
     store.apply(&[put(b"a", b"1")]).unwrap();
     store.raw.fail_sync.store(true, Ordering::Relaxed);
     assert!(matches!(store.sync(), Err(StoreError::Io { .. })));
 
-    // The disk is well again, and still nothing may pass: what the failed sync lost, no later one brings back.
+    // The disk works again, but writes must still fail, because a later sync cannot recover what the failed sync lost.
     store.raw.fail_sync.store(false, Ordering::Relaxed);
     for _ in 0..2 {
         let cause = "a sync failed: testing: no";
@@ -109,7 +109,7 @@ fn after_a_failed_sync_every_write_is_refused_and_reads_go_on() {
 }
 
 #[test]
-fn a_failed_batch_poisons() {
+fn a_failed_batch_poisons_the_store() {
     let store = store();
     store.raw.fail_apply.store(true, Ordering::Relaxed);
     assert!(matches!(
@@ -120,7 +120,7 @@ fn a_failed_batch_poisons() {
 }
 
 #[test]
-fn a_batch_out_of_bounds_is_refused_whole_and_harms_nothing() {
+fn a_batch_over_the_limits_is_rejected_entirely_without_poisoning() {
     let store = store();
     let long = Write {
         value: Some(vec![0; VALUE_BYTES_MAX + 1].into()),
@@ -138,7 +138,7 @@ fn a_batch_out_of_bounds_is_refused_whole_and_harms_nothing() {
 }
 
 #[test]
-fn a_damaged_record_is_reported_and_the_scan_goes_on() {
+fn a_damaged_record_is_reported_and_the_scan_continues() {
     let store = store();
     store
         .apply(&[put(b"a", b"1"), put(b"b", b"2"), put(b"c", b"3")])
@@ -193,7 +193,7 @@ mod mutants {
     }
 
     #[test]
-    fn a_failed_sync_taken_for_success_lets_writes_pass() {
+    fn writes_continue_if_a_sync_failure_is_ignored() {
         let store = without(DiskMutant::SyncFailureIgnored);
         store.raw.fail_sync.store(true, Ordering::Relaxed);
         store.sync().unwrap();

@@ -11,7 +11,7 @@ fn open(dir: &Path, engine: Engine) -> Result<Directory, StoreError> {
 }
 
 #[test]
-fn a_directory_is_open_once() {
+fn a_directory_cannot_be_opened_twice() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path(), Engine::Sled).unwrap();
     let refused = open(dir.path(), Engine::Sled);
@@ -21,7 +21,7 @@ fn a_directory_is_open_once() {
 }
 
 #[test]
-fn another_engine_is_refused_and_the_text_says_what_to_do() {
+fn another_engine_is_rejected_and_the_error_names_the_fix() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), Engine::Sled).unwrap());
     let text = open(dir.path(), Engine::Fjall).unwrap_err().to_string();
@@ -31,7 +31,7 @@ fn another_engine_is_refused_and_the_text_says_what_to_do() {
 }
 
 #[test]
-fn another_format_is_refused() {
+fn another_format_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), Engine::Sled).unwrap());
     let format = dir.path().join("current/FORMAT");
@@ -54,7 +54,7 @@ fn another_format_is_refused() {
 }
 
 #[test]
-fn a_damaged_or_missing_format_is_never_taken_for_an_empty_directory() {
+fn a_damaged_or_missing_format_file_is_not_treated_as_an_empty_directory() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), Engine::Sled).unwrap());
     let format = dir.path().join("current/FORMAT");
@@ -78,7 +78,7 @@ fn a_damaged_or_missing_format_is_never_taken_for_an_empty_directory() {
 }
 
 #[test]
-fn a_creation_that_was_cut_off_is_started_again() {
+fn an_interrupted_creation_is_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let failed = Directory::open(dir.path(), Engine::Sled, |db| {
         fs::write(db.join("half"), "x").unwrap();

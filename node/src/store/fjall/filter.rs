@@ -23,7 +23,7 @@ use crate::store::record;
 /// How long compactions may continue after the store has begun to close.
 pub(super) const CLOSING_GRACE: Duration = Duration::from_secs(2);
 
-/// The filter of one family. Each compaction gets a copy, and goes through keys in their order.
+/// The filter of one family. Each compaction gets a copy, and passes it the keys in order.
 #[derive(Clone)]
 pub(super) struct Filter {
     family: Family,
@@ -31,7 +31,7 @@ pub(super) struct Filter {
     keys: Option<Arc<Keyring>>,
     /// When the store began to close.
     closing: Arc<OnceLock<Instant>>,
-    /// Where the forgotten range ends in which the last key lay.
+    /// The end of the forgotten range that contains the previous key.
     end: Option<Bytes>,
 }
 
@@ -80,7 +80,7 @@ impl CompactionFilter for Filter {
             self.end = self.forgotten.end_at(key);
         }
         Ok(match (&self.end, &self.keys) {
-            // An older record may come to light under the key. Nobody looks.
+            // This may uncover an older record of the key, but forgotten keys are never read.
             (Some(_), _) => Verdict::Destroy,
             (None, _) if markers::is_marker(key) => Verdict::Keep,
             (None, Some(keys)) => match record::rewrap(keys, self.family, key, &item.value()?) {

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 pub(super) use self::check::{check, drop_torn, read_intact};
 
-/// A journal that takes more than this on the disk is long: a start reads some 50 MB of it in a second.
+/// The size on disk above which a journal counts as long. Startup replays about 50 MB per second.
 const LONG_BYTES: u64 = 1 << 20;
 
 /// The file name of the journal of this number.
@@ -44,11 +44,11 @@ fn newest(db: &Path) -> io::Result<Option<u64>> {
     Ok(numbers(db)?.pop())
 }
 
-/// The newest journal, open a second time, to sync it.
+/// A second file descriptor of the newest journal, which is used to sync it.
 ///
-/// Linux tells each open file once that something written to it did not reach the disk (`fsync(2)`). The engine syncs its
-/// journal in the background too; when that fails it lets go of the journal first, and says only then that it failed. A sync of
-/// the same open file in between succeeds, though what it was asked for is lost. An open file of one's own is told.
+/// Linux reports a write-back error once to each open file (`fsync(2)`). The engine also syncs its journal in the background, and
+/// after a failure it unlocks the journal before it records the error. In between, a sync of the engine's descriptor would succeed
+/// although data was lost. A separate descriptor receives the error too.
 #[derive(Debug)]
 pub(super) struct OwnFile {
     db: PathBuf,
@@ -58,7 +58,7 @@ pub(super) struct OwnFile {
 }
 
 impl OwnFile {
-    /// Of the open database in `db`.
+    /// Opens the newest journal of the open database in `db`.
     pub(super) fn open(db: &Path) -> io::Result<OwnFile> {
         let number = newest(db)?.ok_or(ErrorKind::NotFound)?;
         Ok(OwnFile {
@@ -74,7 +74,7 @@ impl OwnFile {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             newest.1.sync_data()?;
-            // What was written may lie in the next one, which the engine begins when this one is long.
+            // The writes may be in the next journal, which the engine starts when this journal is full.
             let next = newest.0 + 1;
             let flags = OFlags::RDONLY | OFlags::CLOEXEC;
             match openat(&self.directory, name_of(next), flags, Mode::empty()) {
@@ -96,22 +96,23 @@ impl OwnFile {
         path_of(&self.db, number).try_exists()
     }
 
-    /// Whether a start takes long to read it.
+    /// Whether replaying the journal would slow down startup.
     pub(super) fn is_long(&self) -> io::Result<bool> {
         let Some(number) = newest(&self.db)? else {
             return Ok(false);
         };
-        // The file is made long ahead, with nothing in it.
+        // The file is sparse and extended in advance, so count its allocated blocks.
         let taken = fs::metadata(path_of(&self.db, number))?.blocks() * 512;
         Ok(taken > LONG_BYTES)
     }
 
-    /// Forgets what the journal says, if it is still the one that was synced last. The file stays: where there is none, the engine
-    /// (`db.rs`, `was_active_created`) counts its writes from 0 again, and would take new ones for older than those that it has.
+    /// Discards the journal's contents, if it is still the journal that was synced last. The file must stay. Without one, the
+    /// engine restarts its sequence numbers at 0 (`db.rs`, `was_active_created`), and treats new writes as older than existing
+    /// ones.
     pub(super) fn empty(&self) -> io::Result<()> {
         let synced = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path_of(&self.db, synced.0);
-        // The path may lead into a newer store: an outdated one is moved.
+        // The path may now belong to a newer store, because an outdated store is moved away.
         let is_same = fs::metadata(&path)?.ino() == synced.1.metadata()?.ino();
         match is_same && newest(&self.db)? == Some(synced.0) {
             true => cut(&path, 0),

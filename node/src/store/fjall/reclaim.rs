@@ -129,7 +129,7 @@ impl FjallStore {
         keyspace
             .major_compact()
             .map_err(|error| failure("compacting", error))?;
-        // The engine removes the files that this replaced with the next flush of a write buffer that holds something.
+        // The engine deletes the replaced files at the next flush of a non-empty write buffer.
         self.force_flush(keyspace)
     }
 

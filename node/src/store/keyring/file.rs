@@ -27,23 +27,23 @@ use crate::store::directory::replace_file;
 const TITLE: &str = "hansa keys";
 const FORMAT: u32 = 1;
 
-/// What the file says.
+/// The contents of the key file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Listed {
-    /// Oldest first: the last one of a keyspace is the one that it is written under.
+    /// Oldest first. The last key of a keyspace encrypts its new records.
     pub(super) keys: Vec<DataKey>,
-    /// Whether records are written without any, on the way back to no encryption.
+    /// Whether new records are unencrypted, because encryption is being turned off.
     pub(super) plain: bool,
-    /// Whether the engine's tables may hold records that are not as they would be written now.
+    /// Whether the engine's tables may hold records that do not use the current keys.
     pub(super) rewrite_due: bool,
 }
 
-/// A key of records.
+/// A key that encrypts records.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct DataKey {
-    /// What records name it by. Random, so that another node's file is no file of wrong keys but of missing ones.
+    /// The ID that records refer to. It is random, so that another node's file causes missing keys instead of wrong keys.
     pub(super) id: u32,
-    /// Whose records it is for; `None` for those that are of no keyspace.
+    /// The keyspace whose records the key encrypts, or `None` for records outside any keyspace.
     pub(super) keyspace: Option<u16>,
     /// Unix time, seconds.
     pub(super) made_at: u64,
@@ -81,7 +81,7 @@ impl FileKey {
     }
 }
 
-/// Whether a file is one of these, and nobody else's of that name.
+/// Whether a file is a Hansa key file, and not an unrelated file with the same name.
 pub(crate) fn is_key_file(path: &Path) -> bool {
     fs::read(path).is_ok_and(|it| it.starts_with(TITLE.as_bytes()))
 }
@@ -98,7 +98,7 @@ fn sum(body: &str) -> String {
     format!("sum = {:016x}\n", xxh3_64(body.as_bytes()))
 }
 
-/// The file's key and what it says; `None` where there is none.
+/// Reads the file's key and its contents. Returns `None` if the file does not exist.
 pub(super) fn read(
     path: &Path,
     provider: &Provider,

@@ -1,4 +1,4 @@
-//! Encrypted stores on real files: what a stolen disk shows, and what rotations and restarts keep.
+//! Tests of encrypted stores on real files: a stolen disk reveals no values, and rotations and restarts lose nothing.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::provider::tests::in_file;
 use crate::store::verify::verify;
 use crate::store::{Engine, Options, open_with, record};
 
-/// No part of it comes twice, so that compression leaves it as it is.
+/// Has no repeated part, so that compression leaves it unchanged.
 const CANARY: &[u8] = b"Qx7-canary/Zp2+w9";
 
 struct Disk {
@@ -45,7 +45,7 @@ impl Disk {
         .unwrap()
     }
 
-    /// As a node starts.
+    /// Opens the store and its keys as a node does at startup.
     fn start(&self) -> (Arc<dyn Store>, Arc<Keyring>) {
         let keys = self.keys().unwrap();
         let store = self.store(Some(&keys));
@@ -67,7 +67,7 @@ fn shows_canary(path: &Path) -> bool {
     }
 }
 
-/// Of keyspace 0 or 1.
+/// A record key in keyspace 0 or 1.
 fn name(number: u32) -> Bytes {
     [&[0, (number % 2) as u8][..], &number.to_be_bytes()]
         .concat()
@@ -97,7 +97,7 @@ fn holds(store: &dyn Store, count: u32) -> bool {
 }
 
 #[test]
-fn no_file_shows_a_value_and_none_is_read_without_the_key() {
+fn values_appear_in_no_file_and_cannot_be_read_without_the_key() {
     for engine in [Engine::Fjall, Engine::Sled] {
         let disk = Disk::new(engine);
         let (store, _) = disk.start();
@@ -112,7 +112,7 @@ fn no_file_shows_a_value_and_none_is_read_without_the_key() {
 }
 
 #[test]
-fn a_plain_store_is_encrypted_and_made_plain_again() {
+fn a_plain_store_can_be_encrypted_and_decrypted_again() {
     let disk = Disk::new(Engine::Fjall);
     write(&*disk.store(None), 0..100);
     assert!(shows_canary(disk.dir.path()));
@@ -130,7 +130,7 @@ fn a_plain_store_is_encrypted_and_made_plain_again() {
 }
 
 #[test]
-fn rotations_beside_writes_lose_nothing_and_a_start_drops_old_keys() {
+fn rotations_during_writes_lose_nothing_and_a_restart_drops_old_keys() {
     let disk = Disk::new(Engine::Fjall);
     let (store, keys) = disk.start();
     write(&*store, 0..100);
@@ -142,7 +142,7 @@ fn rotations_beside_writes_lose_nothing_and_a_start_drops_old_keys() {
             keys.rewrite(&*store).unwrap();
         }
     });
-    // The provider's own key changes with a rotation, and a restart comes before the tables are written again.
+    // Rotate the provider's own key too, and restart before the tables are rewritten.
     in_file(&disk.dir.path().join("region.key"));
     keys.rotate(Rotation::All).unwrap();
     drop(store);
@@ -157,7 +157,7 @@ fn rotations_beside_writes_lose_nothing_and_a_start_drops_old_keys() {
 }
 
 #[test]
-fn a_provider_that_is_away_a_wrong_key_and_damage_are_told_apart() {
+fn provider_outage_wrong_key_and_damage_are_distinguished() {
     let disk = Disk::new(Engine::Memory);
     let (store, keys) = disk.start();
     let (file, region) = (
@@ -180,7 +180,7 @@ fn a_provider_that_is_away_a_wrong_key_and_damage_are_told_apart() {
 }
 
 #[test]
-fn a_flipped_bit_of_an_encrypted_record_is_damage_and_no_wrong_key() {
+fn a_flipped_bit_in_an_encrypted_record_is_damage_and_not_a_wrong_key() {
     let (_, keys) = Disk::new(Engine::Memory).start();
     let stored = record::wrap(Some(&keys), 1, Family::Data, b"key", CANARY);
     assert_eq!(stored.len(), 9 + CANARY.len() + 32);
@@ -193,7 +193,7 @@ fn a_flipped_bit_of_an_encrypted_record_is_damage_and_no_wrong_key() {
 }
 
 #[test]
-fn a_record_does_not_open_in_another_place_under_a_mended_checksum() {
+fn a_moved_record_does_not_decrypt_even_with_a_valid_checksum() {
     crate::mutant::holds_unless(DiskMutant::PlaceNotAuthenticated, || {
         let (_, keys) = Disk::new(Engine::Memory).start();
         let stored = record::wrap(Some(&keys), 1, Family::Data, b"ada", CANARY);

@@ -104,7 +104,7 @@ fn a_value_passes_through_the_pending_writes_without_a_clone() {
 }
 
 #[test]
-fn a_read_tells_the_newest_group_it_rests_on() {
+fn a_read_reports_the_newest_group_that_it_depends_on() {
     let store = memory();
     store.apply(&[write("a", Some("x"))]).unwrap();
     let mut pending = Pending::default();
@@ -164,7 +164,7 @@ fn a_scan_ends_where_the_visitor_breaks() {
     }
 }
 
-/// Random groups, some applied and retired, against a plain map.
+/// Compares the overlay with a plain map, for random groups of which some are applied and retired.
 #[test]
 fn the_overlay_reads_as_if_everything_were_stored() {
     let mut rng = StdRng::seed_from_u64(7);
@@ -218,7 +218,7 @@ fn the_overlay_reads_as_if_everything_were_stored() {
     }
 }
 
-/// A store that can not be read.
+/// A store that cannot be read.
 struct Unreadable;
 
 impl Unreadable {
@@ -250,7 +250,7 @@ impl View for Unreadable {
 }
 
 #[test]
-fn failures_reach_the_core_as_damage_and_the_driver_as_they_are() {
+fn failures_reach_the_core_as_damage_and_the_driver_unchanged() {
     let mut pending = Pending::default();
     let overlay = Overlay::new(&Unreadable, &pending);
     let damaged = overlay.get(Family::Slot, b"a").unwrap_err();

@@ -8,7 +8,7 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[test]
-fn the_highest_number_written_comes_back() {
+fn reopening_returns_the_highest_number_written() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sequence");
     assert!(matches!(
@@ -28,7 +28,7 @@ fn the_highest_number_written_comes_back() {
 }
 
 #[test]
-fn a_torn_write_leaves_the_number_before_it() {
+fn a_torn_write_leaves_the_previous_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sequence");
     for byte in 0..RECORD_BYTES as u64 {
@@ -36,12 +36,12 @@ fn a_torn_write_leaves_the_number_before_it() {
         for sequence in 1..=3 {
             file.write(sequence).unwrap();
         }
-        // 1 and 3 went to one slot, 2 to the other: spoil the newest.
+        // 1 and 3 went to one slot, and 2 to the other. Damage the newest slot.
         let newest = (1 - file.next_slot) * SLOT_BYTES;
         flip(&path, newest as u64 + byte);
         let mut read = SequenceFile::open(&path).unwrap();
         assert_eq!(read.current(), 2, "byte {byte}");
-        // The next write mends the torn slot, not the good one.
+        // The next write replaces the torn slot, not the intact slot.
         read.write(7).unwrap();
         let read = SequenceFile::open(&path).unwrap();
         assert_eq!(read.current(), 7);
@@ -49,7 +49,7 @@ fn a_torn_write_leaves_the_number_before_it() {
 }
 
 #[test]
-fn damage_of_both_slots_is_told_apart_from_a_missing_file() {
+fn two_damaged_slots_are_distinguished_from_a_missing_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sequence");
     drop(SequenceFile::create(&path, 9).unwrap());
@@ -67,7 +67,7 @@ fn damage_of_both_slots_is_told_apart_from_a_missing_file() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn a_newer_sequence_format_is_reported_as_newer() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sequence");
     let mut record = encode(5);
@@ -82,11 +82,11 @@ fn a_newer_format_is_refused_by_name() {
 }
 
 #[test]
-fn after_a_failed_write_nothing_more_is_written() {
+fn a_failed_write_rejects_all_later_writes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("sequence");
     let mut file = SequenceFile::create(&path, 1).unwrap();
-    // A descriptor that can not be written to stands for a disk that fails.
+    // A read-only descriptor simulates a failing disk.
     file.file = File::open(&path).unwrap();
     assert!(matches!(file.write(2), Err(SequenceError::Io { .. })));
     file.file = File::options().write(true).open(&path).unwrap();

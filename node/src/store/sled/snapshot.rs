@@ -15,16 +15,16 @@ use super::{SledState, failure, item_key};
 use crate::store::raw::{RawView, Visit, guarded};
 use crate::store::{Engine, StoreError};
 
-/// Pairs read under the lock at once: a scan must not keep a batch waiting for long.
+/// The most pairs that a scan reads while it holds the lock, so that it does not delay a batch for long.
 const PAGE_PAIRS_MAX: usize = 256;
 
-/// Bytes of values read under the lock at once, about at most.
+/// The approximate limit on the bytes of values that a scan reads while it holds the lock.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Old values by key; `None` where there was no value.
 type OldValues = BTreeMap<Bytes, Option<Bytes>>;
 
-/// What one snapshot keeps, per family.
+/// The old values that one snapshot has saved, by family.
 #[derive(Default)]
 pub(super) struct Overwritten([Mutex<OldValues>; Family::ALL.len()]);
 
@@ -34,7 +34,7 @@ impl Overwritten {
         old.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps what `writes` are about to overwrite, as `current` gives it.
+    /// Saves the values that `writes` are about to overwrite, which it reads through `current`.
     pub(super) fn keep(
         &self,
         writes: &[Write],
@@ -49,13 +49,12 @@ impl Overwritten {
     }
 }
 
-/// A snapshot.
 pub(super) struct SledView {
     shared: Arc<SledState>,
     overwritten: Arc<Overwritten>,
 }
 
-/// Some pairs of a scan, and the key after which to go on, if there may be more.
+/// A page of a scan, and the key after which the scan continues if there may be more.
 #[derive(Default)]
 struct SnapshotPage {
     pairs: Vec<(Bytes, Bytes)>,
@@ -70,7 +69,7 @@ impl SledView {
         }
     }
 
-    /// The first pairs of a scan: those the engine has now, but for keys overwritten since.
+    /// Reads the first page of a scan: the engine's current pairs, with the saved values for keys that were overwritten.
     fn page(
         &self,
         family: Family,

@@ -15,7 +15,7 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 /// A service manager kills a process that reports stopping and then keeps running. The nodes run in a separate process, because
 /// environment variables apply to all nodes in a process.
 #[test]
-fn an_evicted_node_that_begins_anew_does_not_say_that_it_stops() {
+fn an_evicted_node_that_restarts_in_process_does_not_report_stopping() {
     if std::env::var_os(SOCKET).is_some() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         return runtime.block_on(evict_one_of_three());
@@ -26,7 +26,7 @@ fn an_evicted_node_that_begins_anew_does_not_say_that_it_stops() {
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut nodes = Command::new(std::env::current_exe().unwrap())
         .args([
-            "nodes::supervisor::an_evicted_node_that_begins_anew_does_not_say_that_it_stops",
+            "nodes::supervisor::an_evicted_node_that_restarts_in_process_does_not_report_stopping",
             "--exact",
         ])
         .env(SOCKET, &place)

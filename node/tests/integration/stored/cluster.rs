@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
-/// How long anything may take on a machine that is busy with other tests.
+/// The timeout for any step, which allows for a machine that is busy with other tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The nodes whose data is in the fixture: a majority of the three.
@@ -36,7 +36,7 @@ pub(crate) type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError
 
 /// Running nodes.
 pub(crate) struct Nodes {
-    /// Where clients connect.
+    /// The nodes' client addresses.
     pub(crate) addresses: Vec<String>,
     running: Vec<Running>,
 }

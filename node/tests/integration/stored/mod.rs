@@ -60,26 +60,26 @@ async fn opens_whole((format, engine): (u8, Engine)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_the_first_release_opens_whole_on_fjall() {
+async fn data_of_the_first_release_is_read_completely_on_fjall() {
     opens_whole(STORED[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_the_first_release_opens_whole_on_sled() {
+async fn data_of_the_first_release_is_read_completely_on_sled() {
     opens_whole(STORED[1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_a_continued_log_and_a_configuration_opens_whole() {
+async fn data_with_a_continued_log_and_a_configuration_is_read_completely() {
     opens_whole(STORED[2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_format_3_opens_whole() {
+async fn data_of_format_3_is_read_completely() {
     opens_whole(STORED[3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_format_4_opens_whole() {
+async fn data_of_format_4_is_read_completely() {
     opens_whole(STORED[4]).await;
 }

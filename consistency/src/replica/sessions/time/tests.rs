@@ -1,4 +1,4 @@
-//! Which time nodes go by, with nothing around it but their words.
+//! Tests of the time that nodes use, driven only by their heartbeats.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use crate::key::{ClusterId, RegionId};
 const WALL_MS: u64 = 1_700_000_000_000;
 const HOUR: i64 = 3_600_000;
 
-/// Nodes that tell each other their clocks once a second, over links that take 50 ms.
+/// Nodes that exchange their clocks once a second, over links with a delay of 50 ms.
 struct Clocks {
     nodes: Vec<Time>,
     seconds: u64,
 }
 
 impl Clocks {
-    /// So many nodes in each region.
+    /// `regions` has the number of nodes in each region.
     fn new(regions: &[u16]) -> Clocks {
         let mut next = 0;
         let regions = (0..).map(RegionId).zip(regions.iter().map(|count| {
@@ -47,7 +47,7 @@ impl Clocks {
         }
     }
 
-    /// For so many seconds the clocks are wrong by this. Returns how wrong the time is that nodes go by then.
+    /// Runs for `seconds` with each node's clock off by `wrong`. Returns the error of the time that each node then uses.
     fn run(&mut self, seconds: u64, wrong: impl Fn(usize) -> i64) -> Vec<i64> {
         let mut gone = Vec::new();
         for _ in 0..seconds {
@@ -76,7 +76,7 @@ impl Clocks {
 }
 
 #[test]
-fn one_wrong_clock_is_overruled_and_moves_nobody() {
+fn one_wrong_clock_is_overruled_and_affects_no_other_node() {
     for regions in [&[1, 1, 1][..], &[3], &[3, 3, 3], &[1, 1, 1, 1, 1]] {
         for wrong in [-HOUR, -2000, 2000, HOUR] {
             let gone = Clocks::new(regions).run(5, |node| if node == 0 { wrong } else { 0 });
@@ -93,12 +93,12 @@ fn a_region_with_a_wrong_source_of_time_is_overruled() {
 }
 
 #[test]
-fn without_a_majority_everybody_goes_by_its_own_clock() {
+fn each_node_uses_its_own_clock_without_a_majority() {
     let mut clocks = Clocks::new(&[1, 1]);
     for ahead in (0..20).map(|second| second * 100) {
         assert_eq!(clocks.run(1, |node| node as i64 * ahead), [0, ahead]);
     }
-    // But not by one that leaps.
+    // But a node does not follow a jump of its clock.
     let gone = clocks.run(5, |node| node as i64 * HOUR);
     assert!(gone[0] == 0 && gone[1] < 2000, "{gone:?}");
 }
@@ -107,7 +107,7 @@ fn without_a_majority_everybody_goes_by_its_own_clock() {
 fn clocks_that_are_set_right_catch_up_with_the_time() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     assert_eq!(clocks.run(60, |_| HOUR), [HOUR; 3]);
-    // One after the other, a minute apart.
+    // Correct the clocks one at a time, a minute apart.
     for right in 1..=3 {
         let gone = clocks.run(60, |node| if node < right { 0 } else { HOUR });
         let (least, most) = (gone.iter().min().unwrap(), gone.iter().max().unwrap());
@@ -120,7 +120,7 @@ fn clocks_that_are_set_right_catch_up_with_the_time() {
 }
 
 #[test]
-fn a_clock_that_creeps_away_goes_alone() {
+fn a_drifting_clock_affects_no_other_node() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     for second in 0..100 {
         let gone = clocks.run(1, |node| if node == 0 { second * 100 } else { 0 });
@@ -129,7 +129,7 @@ fn a_clock_that_creeps_away_goes_alone() {
 }
 
 #[test]
-fn who_hears_nobody_keeps_the_time_when_its_clock_jumps() {
+fn an_isolated_node_ignores_a_jump_of_its_clock() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     clocks.run(5, |_| 0);
     let alone = &mut clocks.nodes[0];
@@ -141,7 +141,7 @@ fn who_hears_nobody_keeps_the_time_when_its_clock_jumps() {
     }
 }
 
-/// Two nodes tell each other their time, each at its own moment, over a link that takes none.
+/// Two nodes exchange their times over a link without delay, each with its own clock readings.
 fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
     for [(from, left), (to, came)] in [pair, [pair[1], pair[0]]] {
         nodes[from].go_by(left);
@@ -150,13 +150,13 @@ fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
     }
 }
 
-/// How far the time that a node goes by is from the right one, which its monotonic clock has.
+/// The error of the time that a node uses. Its monotonic clock has the correct time.
 fn wrong_by(time: &mut Time, now: Now) -> i64 {
     offset(time.go_by(now).0) - WALL_MS as i64
 }
 
 #[test]
-fn a_monotonic_clock_that_jumps_takes_nobody_along() {
+fn a_monotonic_clock_jump_affects_no_other_node() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     clocks.run(5, |_| 0);
     for second in 6..20 {
@@ -172,7 +172,7 @@ fn a_monotonic_clock_that_jumps_takes_nobody_along() {
 }
 
 #[test]
-fn beside_a_dead_node_a_fast_clock_takes_nobody_along() {
+fn a_fast_clock_affects_no_other_node_while_one_node_is_down() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     clocks.run(5, |_| 0);
     for second in 6..600 {
@@ -187,7 +187,7 @@ fn beside_a_dead_node_a_fast_clock_takes_nobody_along() {
 }
 
 #[test]
-fn beside_a_dead_node_a_clock_that_is_behind_keeps_pace() {
+fn a_clock_that_is_behind_keeps_pace_while_one_node_is_down() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     clocks.run(5, |_| 0);
     for second in 6..600 {

@@ -60,7 +60,7 @@ fn damaged_tables(db: &Path) -> Vec<DamagedTable> {
 }
 
 #[test]
-fn a_flipped_bit_is_found_in_every_section_and_costs_rows_only_in_their_own_block() {
+fn a_flipped_bit_is_found_in_every_section_and_loses_only_the_rows_of_its_block() {
     let (intact, path) = store();
     let archive = sfa::Reader::new(&path).unwrap();
     let sections = archive.toc().iter().filter(|it| it.len() > 0);

@@ -10,7 +10,7 @@ use super::*;
 use crate::store::Engine;
 use crate::store::{Options, open};
 
-/// A journal that the engine wrote, of batches with two values each, and where each batch begins.
+/// Has the engine write a journal of batches with two values each. Also returns the offset of each batch.
 fn journal(compression: CompressionType, values: &[&[u8]]) -> (TempDir, PathBuf, Vec<usize>) {
     let dir = tempfile::tempdir().unwrap();
     let db = Database::builder(dir.path()).journal_compression(compression);
@@ -28,7 +28,7 @@ fn journal(compression: CompressionType, values: &[&[u8]]) -> (TempDir, PathBuf,
         batch.commit().unwrap();
     }
     drop((tree, db));
-    // The file is made long ahead.
+    // The file is extended in advance.
     cut(&path, length() as u64).unwrap();
     (dir, path, begins)
 }
@@ -39,7 +39,7 @@ fn noise(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn what_the_engine_wrote_is_whole_compressed_or_not() {
+fn engine_journals_are_intact_with_and_without_compression() {
     let (long, text) = (noise(10_000), "ten thousand ".repeat(1000));
     let values: [&[u8]; 4] = [b"short", &long, text.as_bytes(), b""];
     for compression in [CompressionType::None, CompressionType::Lz4] {
@@ -48,7 +48,7 @@ fn what_the_engine_wrote_is_whole_compressed_or_not() {
     }
 }
 
-/// Every sector of the last batch is missing once, and the engine opens what is left, with all earlier batches.
+/// Removes each sector of the last batch in turn. The engine must open the rest, with all earlier batches.
 #[test]
 fn a_last_batch_that_lacks_a_sector_is_dropped() {
     let long = noise(3000);
@@ -69,7 +69,7 @@ fn a_last_batch_that_lacks_a_sector_is_dropped() {
 }
 
 #[test]
-fn a_batch_that_was_there_is_damaged_when_it_is_not_what_was_written() {
+fn a_complete_batch_with_changed_bytes_is_damaged() {
     let long = noise(3000);
     let (dir, path, begins) = journal(CompressionType::None, &[&long, &long, &long]);
     let whole = fs::read(&path).unwrap();
@@ -85,7 +85,7 @@ fn a_batch_that_was_there_is_damaged_when_it_is_not_what_was_written() {
         lost[(begin + 1000).next_multiple_of(SECTOR)..][..SECTOR].fill(0);
         let expected = match batch {
             2 => JournalTail::Torn(*begin),
-            // Somebody was told of it, for another one follows.
+            // Another batch follows, so this batch was acknowledged.
             _ => JournalTail::Damaged(*begin),
         };
         assert_eq!(tail(&lost), expected, "batch {batch}");
@@ -99,7 +99,7 @@ fn a_batch_that_was_there_is_damaged_when_it_is_not_what_was_written() {
     assert_eq!(fs::read(&path).unwrap(), flipped, "nothing was changed");
 }
 
-/// What is written after it counts as newer than what was there before, also when the process ends without a word.
+/// Later writes must count as newer than the existing records, even after a crash.
 #[test]
 fn a_long_journal_is_emptied_when_the_store_closes() {
     let dir = tempfile::tempdir().unwrap();
@@ -144,10 +144,10 @@ fn a_long_journal_is_emptied_when_the_store_closes() {
     );
 }
 
-/// The engine checks a journal by compressing its values again, and version 0.1.0 had them compressed: with a compressor that
-/// gives other bytes, good journals count as damaged.
+/// The engine checks a journal by compressing its values again, and version 0.1.0 wrote compressed journals. A compressor with
+/// different output would make intact journals look damaged.
 #[test]
-fn the_compressor_gives_the_bytes_that_journals_of_the_first_release_hold() {
+fn the_compressor_output_matches_journals_of_the_first_release() {
     let rows: String = (0..2000)
         .map(|n| format!("{{\"id\":{n},\"town\":\"Lyon\"}}"))
         .collect();
