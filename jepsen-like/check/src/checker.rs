@@ -80,7 +80,7 @@ mod totals;
 pub mod well_formed;
 pub mod writes_follow_reads;
 
-/// What a checker says about a history.
+/// A checker's result for a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The property holds in this history.
@@ -89,7 +89,7 @@ pub enum Verdict {
     Violation(Violation),
     /// The checker could not decide. Counts as a failure.
     Unknown {
-        /// What was missing, or which bound was met.
+        /// The missing information, or the limit that was reached.
         why: String,
     },
 }
@@ -107,14 +107,14 @@ impl Verdict {
 pub struct Violation {
     /// Name of the property, as in [`ALL`].
     pub property: &'static str,
-    /// One or two sentences: what was seen, and what was promised.
+    /// One or two sentences that contrast the observed behavior with the guarantee.
     pub explanation: String,
     /// The operations that prove it, as positions in [`History::records`], by time of invocation.
     pub operations: Vec<usize>,
 }
 
 impl Violation {
-    /// The explanation and, below it, each operation with its line number.
+    /// Renders the explanation, followed by each operation with its line number.
     #[must_use]
     pub fn render(&self, history: &History) -> String {
         let mut text = format!("{}: {}", self.property, self.explanation);
@@ -126,7 +126,7 @@ impl Violation {
         text
     }
 
-    /// A violation as a verdict, with its operations in order of time and each named once.
+    /// Builds a violation verdict. Its operations are sorted by time and deduplicated.
     fn verdict(
         history: &History,
         property: &'static str,
@@ -148,11 +148,11 @@ impl Violation {
 pub struct Property {
     /// Its name in verdicts and reports.
     pub name: &'static str,
-    /// Decides it. Pure: the same history always gets the same verdict, word for word.
+    /// The checker. It is pure: the same history always gets an identical verdict.
     pub check: fn(&History) -> Verdict,
 }
 
-/// Every property, in the order in which a report should show them: first whether the history can be judged at all.
+/// Every property, in report order. Well-formedness comes first, because the other checkers assume it.
 pub const ALL: &[Property] = &[
     Property {
         name: well_formed::NAME,
@@ -259,7 +259,7 @@ mod tests {
     use crate::history::{Datum, Op};
 
     #[test]
-    fn a_good_run_passes_every_checker_and_violations_read_well() {
+    fn a_good_run_passes_every_checker_and_violations_are_readable() {
         let put = op(1, Op::Put, Session, 1, 2)
             .text("a")
             .etag("1")

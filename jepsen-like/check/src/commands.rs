@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use crate::checker::{self, Verdict};
 use crate::history::History;
 
-/// Judges histories with every checker and prints a line per property; `true` when all hold in all of them.
+/// Runs every checker on the histories and prints one line per property. Returns `true` if all properties hold.
 ///
 /// # Errors
 /// When a file cannot be read, or is not a history: names the file and the line.
@@ -44,7 +44,7 @@ fn read(path: &Path) -> anyhow::Result<History> {
 /// Writes a history as EDN (jepsen-like/history-format.md), of one key only if one is given; always `true`.
 ///
 /// # Errors
-/// When a file cannot be read or written, when it is no history, and when it has no operation on the key.
+/// When a file cannot be read or written, or the input is not a history or has no operation on the key.
 pub fn export(path: &Path, edn: &Path, key: Option<&str>) -> anyhow::Result<bool> {
     let history = read(path)?;
     let of_key = |key| history.records.iter().any(|r| r.tells_of(key));
@@ -60,8 +60,8 @@ pub fn export(path: &Path, edn: &Path, key: Option<&str>) -> anyhow::Result<bool
     Ok(true)
 }
 
-/// How this program is called here: by its name when that is what a shell finds, else by the form that works
-/// in the repository.
+/// The command that runs this program: its name if the shell would find it, or else the form that works in the
+/// repository.
 #[must_use]
 pub fn invocation() -> String {
     let ours = env::current_exe().and_then(|exe| exe.canonicalize()).ok();

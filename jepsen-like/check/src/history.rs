@@ -20,15 +20,15 @@ mod tests;
 /// [`Status::Fail`] (it changed nothing) and is still a read: `etag` is the version that it found.
 pub const CONDITION_FAILED: &str = "CONDITION_FAILED";
 
-/// The error text of an acknowledged write that only a destroyed disk held, which it may lose. Such an operation has
-/// status [`Status::Info`].
+/// The error text of an acknowledged write that may be lost because only a destroyed disk held it. Such an operation
+/// has status [`Status::Info`].
 pub const DISK_LOST: &str = "DISK_LOST";
 
-/// The error text of a scan that showed a row more than once; its status is [`Status::Ok`] all the same. The value has
-/// what it showed first.
+/// The error text of a scan that returned a row more than once. Its status is still [`Status::Ok`], and its value holds
+/// the row's first occurrence.
 pub const ROW_TWICE: &str = "ROW_TWICE";
 
-/// What a line of the history records.
+/// The operation or event that a history line records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
@@ -40,11 +40,11 @@ pub enum Op {
     Delete,
     /// Register: compare-and-set; `value` is a [`Swap`].
     Cas,
-    /// Registers: read several in one call. `key` is the keyspace with a slash, `value` names the keys and, once
-    /// answered, what each holds. Each is read for itself.
+    /// Registers: read several in one call. `key` is the keyspace with a slash. `value` lists the keys and, after the
+    /// reply, their values. Each key is read independently.
     BatchGet,
-    /// Registers: read whatever is there of the keys that begin with `key`, in pages. `value` is what was found; a key
-    /// that it does not name showed nothing.
+    /// Registers: read all keys that begin with `key`, in pages. `value` holds the rows found; an omitted key was
+    /// absent.
     Scan,
     /// Counter: add `value` (an integer).
     Incr,
@@ -54,40 +54,41 @@ pub enum Op {
     Add,
     /// Set: remove the element `value` (text).
     Remove,
-    /// Set: ask for one element; `value` is a [`Membership`].
+    /// Set: look up one element; `value` is a [`Membership`].
     Contains,
     /// Set: read the whole set; `value` is the list of elements.
     Members,
-    /// Quota: add `value` (an integer), or take as much as it is below zero.
+    /// Quota: add `value` (an integer). A negative value is a withdrawal.
     Stock,
     /// Quota: read; `value` is the integer that is left.
     Left,
-    /// Siblings: write a value in the place of what a read has shown; `value` is a [`Replacement`].
+    /// Siblings: replace the values that a read returned; `value` is a [`Replacement`].
     Replace,
-    /// Siblings: delete what the read of the etag `value` (text) has shown; without one, whatever is met.
+    /// Siblings: delete the values of the read whose etag is `value` (text). Without an etag, delete all values on the
+    /// replica.
     Discard,
     /// Siblings: read; `value` is the list of values found.
     Siblings,
     /// Bundle: compare registers and write some, all or none; `value` is an [`Alteration`].
     Alter,
-    /// Bundle: read registers, all at one moment; `value` names them and, once answered, what each holds.
+    /// Bundle: read registers atomically. `value` lists them and, after the reply, their values.
     Bundle,
     /// Distinct: count the item `value` (text).
     Count,
-    /// Distinct: read; `value` is about how many different items were counted.
+    /// Distinct: read; `value` is the estimated number of distinct items.
     Estimate,
     /// Rows under one partition key, which is `key`: change all of them or none. `value` has a [`Change`] for each.
     Atomic,
-    /// All rows under one partition key, which is `key`: read them in one page, at one moment. `value` is what was found.
+    /// All rows under one partition key, which is `key`: read them atomically in one page. `value` holds the rows found.
     Page,
     /// The state of `key` as `region` shows it after everything healed and drained; `value` as the type's read
     /// returns it (text or nothing, integer, list).
     Final,
     /// The digest (`value`, text) of the data that `key` names (a shard or a keyspace), as `node` reports it.
     Digest,
-    /// A fault began, changed or ended; `value` is a structured one (see `jepsen-like/history-format.md`) or text for people.
+    /// A fault began, changed or ended. `value` is a structured event (see `jepsen-like/history-format.md`) or free text.
     Nemesis,
-    /// What `node` uses; `value` has `memory`, `disk` (bytes) and `files`.
+    /// The resource use of `node`; `value` has `memory`, `disk` (bytes) and `files`.
     Usage,
 }
 
@@ -121,7 +122,7 @@ impl Op {
         )
     }
 
-    /// Whether it is about several keys, so that its `key` is none itself.
+    /// Whether the operation covers several keys, so that its `key` field does not name a single row.
     #[must_use]
     pub fn is_several(self) -> bool {
         matches!(
@@ -137,7 +138,7 @@ impl Op {
 pub enum Level {
     /// Served by the local region at once.
     Eventual,
-    /// Eventual, plus what the session's token names.
+    /// Eventual, but includes the writes that the session token covers.
     Session,
     /// Linearizable per key.
     Strong,
@@ -147,11 +148,11 @@ pub enum Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
-    /// The server said yes: it took effect.
+    /// The operation succeeded and took effect.
     Ok,
-    /// The server said no: it did not take effect and never will.
+    /// The operation failed. It did not take effect and never will.
     Fail,
-    /// Nobody knows: it took effect, or will at any later time, or never.
+    /// The outcome is unknown. The operation may take effect at any time after its invocation, or never.
     Info,
 }
 
@@ -159,9 +160,9 @@ pub enum Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Swap {
-    /// What must be there.
+    /// The condition.
     pub expect: Expect,
-    /// The value to store then; unique for its key like that of a put.
+    /// The value to store if the condition holds. Like the value of a put, it is unique for its key.
     pub new: String,
 }
 
@@ -181,7 +182,7 @@ pub enum Expect {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Membership {
-    /// The element asked for.
+    /// The element to look up.
     pub element: String,
     /// The answer; omitted unless the status is ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,7 +195,7 @@ pub struct Membership {
 pub struct Replacement {
     /// The value; unique for its key.
     pub new: String,
-    /// The etag of the read that it rests on; omitted if it replaces nothing.
+    /// The etag of the read that the write is based on; omitted if it replaces nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<String>,
 }
@@ -203,13 +204,13 @@ pub struct Replacement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Alteration {
-    /// What registers must hold, by their sort keys; null for nothing.
+    /// The expected values by sort key; null for an absent register.
     pub expect: BTreeMap<String, Option<String>>,
-    /// What is written to registers then; null deletes one.
+    /// The values to write if the conditions hold; null deletes a register.
     pub new: BTreeMap<String, Option<String>>,
 }
 
-/// What an atomic write does to one row.
+/// The change that an atomic write makes to one row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -225,12 +226,12 @@ pub enum Change {
     Remove(String),
 }
 
-/// What one of several rows held.
+/// The content of one row in a multi-key read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>")]
 pub struct Held {
-    /// The text found; omitted if nothing was found, or nothing was answered. Of a counter its total, of a set its elements
-    /// with blanks between them.
+    /// The value found; omitted if the row was absent or there was no reply. For a counter, this is its total. For a set,
+    /// it is the elements separated by spaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// Its version, where the reply has one.
@@ -249,7 +250,7 @@ impl Held {
     }
 }
 
-/// By way of a map, because a list would pass as a struct, too, and other values have lists.
+/// Deserialize through a map, because serde would also accept a list as a struct, and other variants are lists.
 impl TryFrom<BTreeMap<String, String>> for Held {
     type Error = String;
 
@@ -274,7 +275,7 @@ pub enum Datum {
     Members(Vec<String>),
     /// Argument of a compare-and-set.
     Swap(Swap),
-    /// Argument and answer of a membership question.
+    /// Argument and result of a membership test.
     Membership(Membership),
     /// Argument of a write to siblings.
     Replacement(Replacement),
@@ -311,30 +312,30 @@ pub struct Record {
     /// The session whose token the operation carried. A token exported and resumed elsewhere keeps its session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Region that was asked.
+    /// The region that the client called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Node that was asked.
+    /// The node that the client called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// What was done.
+    /// The operation.
     pub op: Op,
-    /// `KEYSPACE/KEY`, or what a read of several keys names them by; present for everything but nemesis events and
-    /// measurements.
+    /// `KEYSPACE/KEY`, or the prefix of a multi-key read. Present for everything but nemesis events and measurements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// Argument of a write, answer of a read; see [`Op`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Datum>,
-    /// Level asked for; present for every client operation.
+    /// The requested level; present for every client operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<Level>,
-    /// Regions beyond the one asked that must have a write durably before the reply; omitted when none were asked for.
+    /// The number of other regions that must store a write durably before the reply; omitted if none was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_regions: Option<u8>,
     /// Nanoseconds since the run began, on one clock for all processes, just before the request left.
     pub invoke_ns: u64,
-    /// The same clock just after the reply came, or after the client gave up. Omitted if neither happened.
+    /// The time just after the reply arrived or the client stopped waiting, on the same clock. Omitted if neither
+    /// happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_ns: Option<u64>,
     /// How it ended.
@@ -342,7 +343,7 @@ pub struct Record {
     /// Stable reason of a failure or of an unknown outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Version in the reply. For registers its text order is the order of winning: greater is later.
+    /// The version in the reply. For registers, the version that is greater as a string wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
     /// Dot that a write got, where the reply names it.
@@ -409,7 +410,7 @@ impl Record {
         }
     }
 
-    /// Whether this is a write whose condition did not hold.
+    /// Whether this is a write whose condition failed.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         matches!(self.op, Op::Cas | Op::Alter)
@@ -432,7 +433,7 @@ impl Record {
         }
     }
 
-    /// Whether it takes from a quota: what its region does not hold of that lies in others.
+    /// Whether this is a withdrawal from a quota, which may need shares from other regions.
     #[must_use]
     pub fn takes(&self) -> bool {
         self.op == Op::Stock && self.integer().is_some_and(|by| by < 0)
@@ -456,7 +457,7 @@ impl Record {
         }
     }
 
-    /// The rows that a read of several names, if the value is such.
+    /// The rows, if the value belongs to a multi-key read.
     #[must_use]
     pub fn rows(&self) -> Option<&BTreeMap<String, Held>> {
         match &self.value {
@@ -465,7 +466,7 @@ impl Record {
         }
     }
 
-    /// Whether the receipt says that no region has it but that of the node itself. One that says nothing excuses nothing.
+    /// Whether the receipt states that only the serving node's region has the write. `false` if the receipt does not say.
     #[must_use]
     pub fn held_alone(&self) -> bool {
         let durable = self.receipt.as_ref().map(|it| &it["durable_regions"]);
@@ -473,7 +474,7 @@ impl Record {
         regions.is_some_and(|regions| regions.len() <= 1)
     }
 
-    /// Whether the operation is about this `KEYSPACE/KEY`, alone or among others.
+    /// Whether the operation covers this `KEYSPACE/KEY`, alone or among other keys.
     #[must_use]
     pub fn tells_of(&self, key: &str) -> bool {
         match (self.op, self.key.as_deref()) {
@@ -497,7 +498,7 @@ impl Record {
         }
     }
 
-    /// One line of text for people.
+    /// A human-readable summary on one line.
     #[must_use]
     pub fn describe(&self) -> String {
         let name = |value: &dyn Fn() -> Result<String, serde_json::Error>| {
@@ -539,10 +540,10 @@ impl Record {
     }
 }
 
-/// A whole history. Positions in `records` name operations in verdicts; in a file they are line numbers less one.
+/// A whole history. Verdicts identify operations by their position in `records`, which is the line number minus one.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
-    /// The lines, in the order they were written; checkers go by the times in them.
+    /// The lines in the order in which they were written. Checkers order them by their timestamps.
     pub records: Vec<Record>,
 }
 
@@ -552,17 +553,17 @@ pub enum HistoryError {
     /// The file could not be read or written.
     #[error("history: {0}")]
     Io(#[from] io::Error),
-    /// A line is not what the format says.
+    /// A line does not match the format.
     #[error("history line {line}: {source}")]
     Line {
         /// Number of the line, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
 }
 
-/// Every key that clients were about, alone or among others that they named, in order.
+/// Every key that a client operation named, alone or among other keys, in order.
 #[must_use]
 pub fn keys(records: &[Record]) -> Vec<String> {
     let mut keys = BTreeSet::new();
@@ -580,7 +581,7 @@ impl History {
     /// Reads a history to its end. Empty lines are skipped.
     ///
     /// # Errors
-    /// The first line that cannot be read ends it, a cut last line included.
+    /// At the first line that cannot be read, including a truncated last line.
     pub fn read(reader: impl BufRead) -> Result<Self, HistoryError> {
         let mut records = Vec::new();
         for (index, line) in reader.lines().enumerate() {
@@ -600,7 +601,7 @@ impl History {
     /// Writes every record as a line.
     ///
     /// # Errors
-    /// What the writer returns.
+    /// When the writer fails.
     pub fn write(&self, writer: impl Write) -> Result<(), HistoryError> {
         let mut writer = HistoryWriter::new(writer);
         for record in &self.records {
@@ -611,14 +612,14 @@ impl History {
     }
 }
 
-/// Writes a history line by line while the run goes on. Lines may stand in any order. Nothing is synced to disk.
+/// Writes a history line by line during a run. Lines may be in any order. The file is not synced to disk.
 #[derive(Debug)]
 pub struct HistoryWriter<W: Write> {
     out: io::BufWriter<W>,
 }
 
 impl<W: Write> HistoryWriter<W> {
-    /// A writer over `out`; it buffers by itself.
+    /// Creates a buffered writer over `out`.
     pub fn new(out: W) -> Self {
         Self {
             out: io::BufWriter::new(out),
@@ -628,17 +629,17 @@ impl<W: Write> HistoryWriter<W> {
     /// Appends one line.
     ///
     /// # Errors
-    /// What the writer below returns.
+    /// When the underlying writer fails.
     pub fn append(&mut self, record: &Record) -> Result<(), HistoryError> {
         serde_json::to_writer(&mut self.out, record).map_err(io::Error::from)?;
         self.out.write_all(b"\n")?;
         Ok(())
     }
 
-    /// Flushes what is buffered and gives the writer below back.
+    /// Flushes the buffer and returns the underlying writer.
     ///
     /// # Errors
-    /// What the writer below returns.
+    /// When the underlying writer fails.
     pub fn finish(self) -> Result<W, HistoryError> {
         Ok(self
             .out

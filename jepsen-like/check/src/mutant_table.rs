@@ -4,36 +4,36 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// Who looked for a broken rule, and what came of it.
+/// The result of testing one mutant with one engine.
 #[derive(Clone, Debug, Serialize)]
 pub struct MutantVerdict {
-    /// Whether it was noticed.
+    /// Whether the mutant was detected.
     pub caught: bool,
-    /// Runs or schedules until then; all that were allowed when it was not noticed.
+    /// The number of runs or schedules until detection, or the whole budget if it was not detected.
     pub runs: u64,
-    /// The checker that noticed; of a model what went wrong.
+    /// The checker that detected the mutant or, for a model, the failure.
     pub checker: Option<String>,
-    /// What else the same run violated.
+    /// The other properties that the same run violated.
     pub also: Vec<String>,
     /// The seed of that run.
     pub seed: Option<u64>,
     /// How long it took, seconds.
     pub seconds: f64,
-    /// What this machine lacks to look for it.
+    /// The feature that this machine lacks to test the mutant.
     pub not_here: Option<String>,
-    /// Where it is proved that no run can tell.
+    /// A reference to the proof that no run can detect the mutant.
     pub equivalent: Option<String>,
-    /// What was wrong although all rules were in force.
+    /// The violations in the control run, which has no mutant.
     pub control: Vec<String>,
 }
 
 impl MutantVerdict {
-    /// Whether it was looked for in vain, and should have been found.
+    /// Whether the mutant should have been detected but was not.
     fn escaped(&self) -> bool {
         !self.caught && self.not_here.is_none() && self.equivalent.is_none()
     }
 
-    /// In one line; a `piece` is what was tried again and again.
+    /// A one-line summary. `piece` names the unit that `runs` counts.
     #[must_use]
     pub fn describe(&self, piece: &str) -> String {
         let (runs, seconds) = (self.runs, self.seconds);
@@ -53,27 +53,27 @@ impl MutantVerdict {
     }
 }
 
-/// A row of the table: a broken rule and who noticed.
+/// A row of the table: a mutant and each engine's result.
 #[derive(Clone, Debug, Serialize)]
 pub struct MutantRow {
     /// The rule.
     pub rule: String,
-    /// The model of the register or that of seals; `None` where neither knows the rule.
+    /// The result of the register model or the seal model; `None` if neither implements the rule.
     pub model: Option<MutantVerdict>,
-    /// The simulator; `None` where it was not asked.
+    /// The simulator's result; `None` if it was not run.
     pub simulator: Option<MutantVerdict>,
-    /// Real processes; `None` where they were not asked.
+    /// The result on real processes; `None` if they were not run.
     pub processes: Option<MutantVerdict>,
 }
 
 impl MutantRow {
-    /// Who was asked.
+    /// The results of the engines that were run.
     fn asked(&self) -> impl Iterator<Item = &MutantVerdict> {
         let all = [&self.model, &self.simulator, &self.processes];
         all.into_iter().flatten()
     }
 
-    /// Whether nobody is asked here: scripts of the core show that the rule is broken.
+    /// Whether no engine tests this mutant, because the core's scenario scripts cover it.
     fn is_left_to_scripts(&self) -> bool {
         self.asked().next().is_none()
     }
@@ -107,7 +107,7 @@ impl MutantRow {
     }
 }
 
-/// Prints what the rows come to; `true` when no rule escaped.
+/// Prints a summary of the rows. Returns `true` if no mutant escaped.
 #[must_use]
 pub fn print_summary(rows: &[MutantRow]) -> bool {
     print_checkers(rows);
@@ -130,8 +130,8 @@ pub fn print_summary(rows: &[MutantRow]) -> bool {
     escaped.is_empty()
 }
 
-/// Prints how many broken rules each checker noticed first, in the simulator or on real processes, and how many runs
-/// that took at most.
+/// Prints the number of mutants that each checker detected first, in the simulator or on real processes, and the most
+/// runs that a detection needed.
 fn print_checkers(rows: &[MutantRow]) {
     let mut by_checker: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for row in rows {

@@ -165,7 +165,7 @@ impl Nemesis {
         crate::workload::name_of(&self)
     }
 
-    /// The regions below which it is no more than another kind, or nothing at all.
+    /// The minimum number of regions. With fewer, this fault has no effect or equals another kind.
     #[must_use]
     pub fn regions_min(self) -> usize {
         match self {
@@ -183,7 +183,7 @@ impl Nemesis {
         )
     }
 
-    /// Whether it needs disks of the nodes' own, that keep only what was synced.
+    /// Whether it needs a separate disk for each node that can discard unsynced data.
     #[must_use]
     pub fn needs_disks(self) -> bool {
         matches!(
@@ -203,8 +203,8 @@ impl Nemesis {
         self == Nemesis::Certificates
     }
 
-    /// Whether it may cost a disk something that it had synced. A cluster is promised to survive that on one node,
-    /// so a run has one victim.
+    /// Whether it may destroy synced data. A cluster is guaranteed to survive that on one node, so a run has one
+    /// victim.
     #[must_use]
     pub fn destroys(self) -> bool {
         matches!(
@@ -219,86 +219,86 @@ impl Nemesis {
     }
 }
 
-/// What one direction between two nodes does.
+/// The state of the link from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Wire {
-    /// As the WAN is without faults.
+    /// No fault.
     Open,
-    /// Nothing comes out, nobody is told; what a connection holds comes out after the heal.
+    /// Traffic is silently blocked. Data that a connection has buffered is delivered after the heal.
     Blackhole,
     /// Connections are reset, new ones too.
     Reset,
-    /// What comes out is thrown away, the connection stays up and never recovers.
+    /// Traffic is discarded. The connection stays open and never recovers.
     HalfOpen,
-    /// So much later, milliseconds.
+    /// An added delay, in milliseconds.
     Delay(u64),
-    /// Up to so much later, milliseconds.
+    /// A random added delay of up to this many milliseconds.
     Jitter(u64),
-    /// Lost, permille.
+    /// The loss rate, in permille.
     Loss(u64),
-    /// Twice, permille.
+    /// The duplication rate, in permille.
     Duplication(u64),
-    /// At most so many bytes a second.
+    /// A bandwidth limit, in bytes per second.
     Bandwidth(u64),
 }
 
-/// What a wall clock shows.
+/// The behavior of a wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Clock {
-    /// The time.
+    /// The clock is correct.
     True,
-    /// The time and so many milliseconds.
+    /// The clock is offset by this many milliseconds.
     Offset(i64),
-    /// So many permille of the seconds that pass.
+    /// The clock runs at this rate, in permille of real time.
     Rate(u64),
-    /// Always the same.
+    /// The clock is stopped.
     Frozen,
 }
 
-/// What a disk does.
+/// The behavior of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Disk {
-    /// What it should.
+    /// No fault.
     Healthy,
-    /// Syncs fail, and what they should have kept is gone at the next power cut.
+    /// Syncs fail, and their data is lost at the next power cut.
     FailSyncs,
-    /// One sync fails, and what it should have kept is gone at the next power cut. Later ones succeed, but for the first one
-    /// through each other file that was open.
+    /// One sync fails, and its data is lost at the next power cut. Later syncs succeed, except for the first sync through
+    /// each other file that was open.
     FailSync,
     /// Writes fail: no space is left.
     Full,
-    /// Every sync takes so many milliseconds longer.
+    /// Every sync takes this many milliseconds longer.
     Slow(u64),
 }
 
-/// What happens to the data of a node that does not run.
+/// A change to the data of a stopped node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Data {
-    /// What was not synced is gone.
+    /// Discard unsynced data.
     DropUnsynced,
-    /// As [`Data::DropUnsynced`], and of what was not synced a part is there, of each file another.
+    /// Like [`Data::DropUnsynced`], but keep a different part of the unsynced data in each file.
     Tear,
-    /// As [`Data::DropUnsynced`], and of what lies in directories below the top, what was synced in the last so many
-    /// milliseconds is gone too: a drive that said yes and kept it in its cache. At most 1000.
+    /// Like [`Data::DropUnsynced`], but also discard the data in subdirectories that was synced within this many
+    /// milliseconds (at most 1000). This models a drive that acknowledges syncs from its cache.
     LoseTail(u64),
-    /// One bit somewhere is another.
+    /// Flip one bit.
     FlipBit,
-    /// One block somewhere is another block's.
+    /// Overwrite one block with another block.
     Misdirect,
-    /// Everything is gone.
+    /// Delete all data.
     Wipe,
-    /// A copy is put aside.
+    /// Save a copy of the data.
     Keep,
-    /// The copy is put back.
+    /// Restore the saved copy.
     Restore,
 }
 
 impl Data {
-    /// Whether something that was synced may be gone.
+    /// Whether synced data may be lost.
     #[must_use]
     pub fn destroys(self) -> bool {
         matches!(
@@ -312,61 +312,61 @@ impl Data {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Program {
-    /// This one.
+    /// The current version.
     Current,
-    /// A stand-in for the next one, with a format of its own.
+    /// A stand-in for the next version, with its own format.
     Next,
 }
 
-/// One thing to do to a cluster.
+/// One step of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// One direction between two nodes changes.
+    /// Set the state of the link from the first node to the second.
     Wire(NodeIndex, NodeIndex, Wire),
-    /// All directions are as without faults.
+    /// Heal all links.
     HealWires,
-    /// A process ends by SIGKILL; of its data nothing is lost.
+    /// Kill a process with SIGKILL, without losing its data.
     Kill(NodeIndex),
-    /// A process is asked to end, and is waited for.
+    /// Stop a process gracefully and wait for it to exit.
     Stop(NodeIndex),
-    /// A process that ended is started; nothing where it runs.
+    /// Start a process, unless it is running.
     Start(NodeIndex),
-    /// Nothing more is done until every other node has heard that this one votes.
+    /// Wait until every other node knows that this node votes.
     AwaitVote(NodeIndex),
-    /// A process stands still.
+    /// Suspend a process.
     Pause(NodeIndex),
-    /// It goes on.
+    /// Resume a suspended process.
     Resume(NodeIndex),
-    /// A process gets so many percent of a processor; 100 for all it wants.
+    /// Limit a process to this percentage of a CPU; 100 removes the limit.
     Processor(NodeIndex, u8),
-    /// A wall clock changes.
+    /// Change the behavior of a wall clock.
     Clock(NodeIndex, Clock),
-    /// A disk changes.
+    /// Change the behavior of a disk.
     Disk(NodeIndex, Disk),
-    /// The data of a node that does not run changes.
+    /// Change the data of a stopped node.
     Data(NodeIndex, Data),
-    /// A node runs this version from its next start on.
+    /// Run this version after the node's next restart.
     Program(NodeIndex, Program),
-    /// A second process is started on a copy of a node's data, and has to be refused by the others or to end.
+    /// Start a second process on a copy of a node's data. It must exit, or the other nodes must reject it.
     Clone(NodeIndex),
     /// All nodes and users get new certificates.
     RenewCerts,
-    /// The next step in changing the topology; of what may be done about this node, the number chooses one.
+    /// Take the next step of a topology change. The number selects one of the steps that are possible for this node.
     Topology(NodeIndex, u8),
 }
 
-/// What an action did that was carried out.
+/// The effect of an executed action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Something is otherwise than before.
+    /// The action changed the cluster.
     Changed,
-    /// Nothing: all was so already, or there was nothing to do it to.
+    /// The action had no effect, because the state already held or there was no target.
     Nothing,
 }
 
 impl Effect {
-    /// [`Effect::Changed`] if so.
+    /// Returns [`Effect::Changed`] if `changed` is true.
     #[must_use]
     pub fn if_changed(changed: bool) -> Effect {
         if changed {
@@ -377,13 +377,13 @@ impl Effect {
     }
 }
 
-/// Why an engine did not carry an action out.
+/// The reason why an engine did not execute an action.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// This engine, or this machine, has no means for it; what would be needed.
+    /// This engine or machine does not support the action. The string names the missing feature.
     #[error("not possible here: {0}")]
     NotHere(String),
-    /// It was tried and failed: the harness is broken, and the run with it.
+    /// The action failed, which is a harness error and invalidates the run.
     #[error("failed: {0}")]
     Failed(String),
 }

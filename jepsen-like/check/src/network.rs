@@ -8,11 +8,10 @@ use hansa_linkproxy::Cut;
 
 use crate::nemesis::Wire;
 
-/// What one direction does with what it carries: packets, the reads of a stream, or simulated messages. The default is a direction
-/// without delay or fault.
+/// The treatment of packets, stream reads or simulated messages on one direction of a link. The default has no delay or fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WireState {
-    /// Whether anything is carried.
+    /// Whether and how the link is cut.
     pub cut: Cut,
     /// One-way delay.
     pub delay: Duration,
@@ -37,7 +36,7 @@ impl WireState {
     }
 }
 
-/// The round trip between two regions, by their positions, where nobody asks for another; zero inside one.
+/// The default round-trip time between two regions, given by index. It is zero within a region.
 #[must_use]
 pub fn round_trip(a: usize, b: usize) -> Duration {
     Duration::from_millis(match (a.min(b), a.max(b)) {
@@ -49,7 +48,7 @@ pub fn round_trip(a: usize, b: usize) -> Duration {
     })
 }
 
-/// What a wire does to a direction that takes `base_delay` without faults.
+/// The state of a link with the fault `wire`, given its normal delay `base_delay`.
 #[must_use]
 pub fn state_for(wire: Wire, base_delay: Duration) -> WireState {
     let mut state = WireState::delayed(base_delay);

@@ -12,8 +12,8 @@ pub fn in_parallel<T: Send + 'static>(
     in_order(count, move |place| run(first + place))
 }
 
-/// Makes the things of places `0..count` on as many threads as there are cores; they come in order. When the
-/// iterator is dropped no further one is begun.
+/// Runs the jobs `0..count` on one thread per core, and yields their results in order. Dropping the iterator prevents
+/// further jobs from starting.
 pub fn in_order<T: Send + 'static>(
     count: u64,
     make: impl Fn(u64) -> T + Clone + Send + 'static,

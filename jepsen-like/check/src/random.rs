@@ -27,12 +27,13 @@ impl Random {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// Whether something of this probability happens.
+    /// Returns `true` with this probability.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
 
-    /// A position among `len`: the first as often as any. `None` when there is none.
+    /// Picks an index below `len`: either the first or a uniformly random index, with equal probability. `None` if
+    /// `len` is 0.
     pub fn first_or_any(&mut self, len: usize) -> Option<usize> {
         if len == 0 {
             return None;
@@ -43,7 +44,7 @@ impl Random {
         })
     }
 
-    /// One of several.
+    /// Picks a random item.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len() as u64) as usize)
     }

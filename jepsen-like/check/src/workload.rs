@@ -25,21 +25,21 @@ mod tests;
 
 pub use keyspaces::{COUNTERS, QUOTAS, REGISTERS, SETS};
 
-/// Eventual increments a counter key can tell apart: every other bit below 2^40.
+/// The number of eventual increments that a counter's total can identify. They use every second bit below 2^40.
 const EVENTUAL_BITS: u64 = 19;
-/// What one strong increment adds.
+/// The amount of one strong increment.
 const STRONG_UNIT: i64 = 1 << 40;
 /// Clients delete one counter in this many, with one in this many of the operations on it. The other counters only grow, which
 /// most checkers require.
 const COUNTER_DELETE_PERIOD: u64 = 4;
 /// Elements a set can have: `e0` to `e3`.
 pub const ELEMENTS: u64 = 4;
-/// The rows of a register key that has some, by their sort keys.
+/// The sort keys of a register key that has several rows.
 pub const ROWS: [&str; 4] = ["a0", "a1", "b0", "b1"];
 /// Registers that are read in one call, at most.
 const BATCH_MAX: u64 = 6;
 
-/// What the clients of a run do.
+/// The mix of operations that a run's clients send.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize, Deserialize,
 )]
@@ -119,7 +119,7 @@ impl Levels {
         name_of(&self)
     }
 
-    /// As chances.
+    /// The probability of each level.
     #[must_use]
     pub fn mix(self) -> Mix {
         let (eventual, session) = match self {
@@ -142,7 +142,7 @@ impl Mix {
     }
 }
 
-/// What a workload is made of.
+/// The parameters of a workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Recipe {
     /// Weight of operations on registers.
@@ -161,13 +161,13 @@ pub struct Recipe {
     pub bundles: u64,
     /// Weight of operations on distinct counts.
     pub distincts: u64,
-    /// Weight of atomic writes, and of pages that show what they wrote.
+    /// Weight of atomic writes, and of the pages that read their rows.
     pub together: u64,
     /// Keys of each type at a time.
     pub keys: u64,
-    /// Operations until the next keys take over.
+    /// The number of operations after which the keys rotate.
     pub rotate_after: u64,
-    /// How often a client moves to another node, permille per operation; `None`: as the run has it.
+    /// How often a client moves to another node, permille per operation; `None` uses the run's setting.
     pub hop: Option<u64>,
     /// How often a write carries a request id, permille; `None`: 800 at level strong, else 400.
     pub identified: Option<u64>,
@@ -182,12 +182,12 @@ pub struct Recipe {
     pub scans: u64,
     /// How often a write waits until other regions have it durably, permille.
     pub acked: u64,
-    /// For how many of them, at most.
+    /// The maximum number of regions that such a write waits for.
     pub acking: u8,
 }
 
 impl Workload {
-    /// Those that do something else than to read and write one register, counter or set.
+    /// The workloads with operations other than reads and writes of a single register, counter or set.
     pub const FURTHER: [Workload; 6] = [
         Workload::Quota,
         Workload::Siblings,
@@ -203,7 +203,7 @@ impl Workload {
         name_of(&self)
     }
 
-    /// Its parts.
+    /// The workload's parameters.
     #[must_use]
     pub fn recipe(self) -> Recipe {
         let all = Recipe {
@@ -277,10 +277,10 @@ impl Workload {
     }
 }
 
-/// How an operation and its client's session go together.
+/// The relation between an operation and its client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tie {
-    /// Not at all.
+    /// The operation does not use the session.
     None,
     /// It carries no token, but the session keeps the one that comes back: an eventual write.
     Keeps,
@@ -288,28 +288,28 @@ pub enum Tie {
     Carries,
 }
 
-/// What a client is about to do.
+/// An operation that a client is about to send.
 #[derive(Clone, Debug)]
 pub struct Intent {
     /// The operation.
     pub op: Op,
-    /// `KEYSPACE/KEY`; of a read of several keys, what a history has as its key.
+    /// `KEYSPACE/KEY` or, for a multi-key read, the prefix that the history records as its key.
     pub key: String,
-    /// The argument, as a history has it.
+    /// The argument, in the history's format.
     pub value: Option<Datum>,
     /// The level.
     pub level: Level,
     /// Whether it belongs to the client's session.
     pub tie: Tie,
-    /// Whether it carries a request id, where the carrier can choose.
+    /// Whether it carries a request ID, if the engine's client allows a choice.
     pub identified: bool,
-    /// Regions that must have it durably before the reply; 0 for what the level asks.
+    /// The number of regions that must store the write durably before the reply; 0 for the level's default.
     pub ack_regions: u8,
 }
 
 impl Intent {
-    /// An operation as a client does it that leaves everything else to its level: tied to its session where the level
-    /// has one, a write under a request id.
+    /// An operation with the defaults of its level: it uses the session if the level has one, and a write carries a
+    /// request ID.
     #[must_use]
     pub fn plain(op: Op, key: &str, value: Option<Datum>, level: Level) -> Intent {
         Intent {
@@ -332,7 +332,7 @@ impl Intent {
         split_key(&self.key)
     }
 
-    /// The record of it, as invoked now by this client; its session is named where the operation is tied to it.
+    /// Builds the record of this client's invocation. It names the session if the operation is tied to it.
     #[must_use]
     pub fn record(&self, process: u64, session: &str, invoke_ns: u64) -> Record {
         let mut record = Record::invoked(process, self.op, &self.key, self.level, invoke_ns);
@@ -348,20 +348,19 @@ impl Intent {
     }
 }
 
-/// The keyspace and bare key of a record's `KEYSPACE/KEY`; a key without one is of no keyspace.
+/// Splits `KEYSPACE/KEY` into the keyspace and the bare key. Without a slash, the keyspace is empty.
 #[must_use]
 pub fn split_key(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or(("", key))
 }
 
-/// The partition key and the sort key of a bare key; the sort key is what stands behind a slash.
+/// Splits a bare key at a slash into the partition key and the sort key.
 #[must_use]
 pub fn split_row(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or((key, ""))
 }
 
-/// The name of the service's call (`proto/hansa/v1/kv.proto`) that carries an operation out; `None` for what no client
-/// of a workload does.
+/// The name of the RPC (`proto/hansa/v1/kv.proto`) that executes an operation; `None` if it is not a client operation.
 #[must_use]
 pub fn verb(op: Op) -> Option<&'static str> {
     Some(match op {
@@ -378,10 +377,10 @@ pub fn verb(op: Op) -> Option<&'static str> {
     })
 }
 
-/// Makes operations; counts what was made so that values are unique.
+/// Generates operations, and counts them so that values are unique.
 #[derive(Debug, Default)]
 pub struct Generator {
-    /// What all keys begin with.
+    /// The prefix of all keys.
     prefix: String,
     made: u64,
     /// Whether some counters are deleted.
@@ -392,9 +391,9 @@ pub struct Generator {
     bits: BTreeMap<String, u64>,
     /// The number of the newest value seen or written, and its version, by key.
     newest: BTreeMap<String, (u64, Option<String>)>,
-    /// The etags that the last reads of siblings told, by key, the newest last.
+    /// The etags of the most recent reads of siblings, by key, newest last.
     read: BTreeMap<String, Vec<String>>,
-    /// What the registers of bundles held when they were last read or written.
+    /// The last values that were read from or written to each bundle.
     bundled: BTreeMap<String, BTreeMap<String, Option<String>>>,
 }
 
@@ -402,7 +401,7 @@ pub struct Generator {
 type Act = (Op, Option<Datum>);
 
 impl Generator {
-    /// A generator whose keys all begin with `prefix`: several may follow each other on one cluster.
+    /// A generator whose keys all begin with `prefix`, so that several generators can use one cluster in turn.
     #[must_use]
     pub fn prefixed(prefix: &str) -> Generator {
         Generator {
@@ -428,7 +427,7 @@ impl Generator {
         if deletes { (Op::Delete, None) } else { act }
     }
 
-    /// The next operation of whoever asks.
+    /// Generates the next operation, for any client.
     pub fn next(&mut self, random: &mut Random, recipe: &Recipe, mix: Mix) -> Intent {
         self.made += 1;
         let level = mix.draw(random);
@@ -525,7 +524,7 @@ impl Generator {
         }
     }
 
-    /// What the next eventual increment of a counter adds; `None` when a total could not tell it apart.
+    /// The amount of a counter's next eventual increment; `None` if a total could not identify it.
     fn amount(&mut self, key: &str) -> Option<i64> {
         let given = self.bits.entry(key.to_owned()).or_default();
         (*given < EVENTUAL_BITS).then(|| {
@@ -550,7 +549,7 @@ impl Generator {
     }
 }
 
-/// The registers of the moment: those of one generation.
+/// The registers of the current generation of keys.
 struct Registers<'g> {
     prefix: &'g str,
     generation: u64,
@@ -558,7 +557,7 @@ struct Registers<'g> {
 }
 
 impl Registers<'_> {
-    /// A register of this number; where it has rows, one of them.
+    /// The key of the register with this number, or of one of its rows.
     fn one(&self, random: &mut Random, number: u64) -> String {
         match self.recipe.scans {
             0 => self.row(number, 0),
@@ -576,19 +575,19 @@ impl Registers<'_> {
         }
     }
 
-    /// What all keys with rows begin with.
+    /// The prefix of all keys that have rows.
     fn start(&self) -> String {
         format!("{REGISTERS}/{}g{}-", self.prefix, self.generation)
     }
 
-    /// A read of several, if it is to be one: what it names, and the act. Recipes without such reads take nothing from
-    /// the stream of chance.
+    /// Randomly generates a multi-key read, and returns its key and operation. Recipes without such reads consume no
+    /// random numbers.
     fn several(&self, random: &mut Random, level: Level, number: u64) -> Option<(String, Act)> {
         let Recipe { scans, batches, .. } = *self.recipe;
         if scans > 0 && level != Level::Strong && random.chance(scans) {
             let start = self.start();
             let key = match random.below(8) {
-                // The whole keyspace is read, and what begins so is kept.
+                // Scan the whole keyspace, and keep the keys with this prefix.
                 0 => start,
                 1 => format!("{start}{number}/a"),
                 2 => format!("{start}{number}/b"),
@@ -625,7 +624,7 @@ fn on_set(random: &mut Random, level: Level, whole: u64) -> Act {
     }
 }
 
-/// Some strong operations belong to no session; some eventual writes leave their token with one.
+/// Some strong operations use no session, and some eventual writes add their token to the session.
 fn tie(random: &mut Random, level: Level, writes: bool) -> Tie {
     match level {
         Level::Session => Tie::Carries,

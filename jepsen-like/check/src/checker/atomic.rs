@@ -52,7 +52,7 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Ok
 }
 
-/// What was done to a row, and in which lines.
+/// The changes to a row, each with its line.
 type Changes<'h> = Vec<(usize, &'h Change)>;
 
 /// Rows that are only ever written together, by partition key: every atomic write does the same to all of them.
@@ -76,7 +76,7 @@ fn together(history: &History) -> BTreeMap<&str, Vec<Vec<&str>>> {
     together
 }
 
-/// What a final read shows, as a page would.
+/// Converts a final read to the form in which a page returns a row.
 fn held(record: &Record) -> Held {
     let value = match &record.value {
         Some(Datum::Text(text)) => Some(text.clone()),
@@ -95,7 +95,7 @@ fn are_alike(one: &Held, other: &Held) -> bool {
     one.value == other.value && (one.etag == other.etag || is_collected)
 }
 
-/// What is wrong if not all of these rows show the same; each comes with the line that shows it.
+/// Reports a violation if these rows differ. Each row comes with the line that read it.
 fn torn<'h>(
     history: &History,
     shown: impl Iterator<Item = (&'h str, (usize, Held))>,
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_alike_in_the_end_wherever_they_are_read() {
+    fn final_reads_of_the_rows_agree_on_every_node() {
         let end = |row: &str, node: &str, value: &str| {
             let mut record = last("eu", Some(Datum::Text(value.into())));
             record.node = Some(node.into());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_also_written_apart_may_differ() {
+    fn rows_that_are_also_written_separately_may_differ() {
         let apart = write([("a", Change::Put("v2".into())), ("b", Change::Delete)], 20);
         let shown = page([("a", "v2", "2"), ("b", "", "2")]);
         let verdict = check(&history([both("v1", 10), apart, shown]));

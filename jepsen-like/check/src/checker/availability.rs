@@ -19,20 +19,20 @@ use crate::history::{DISK_LOST, History, Level, Record, Status};
 /// Name of the property.
 pub const NAME: &str = "availability";
 
-/// From so long after a cut on, eventual operations are served.
+/// The time after a partition starts from which eventual operations must be served.
 pub const GRACE_NS: u64 = 1_000_000_000;
-/// An eventual operation that an end of the isolation found unanswered was open too long if it was open for this.
+/// An eventual operation that is still pending when the isolation ends is a violation if it has been pending this long.
 pub const PATIENCE_NS: u64 = 5_000_000_000;
-/// The longest time without a strong operation served that is accepted while a majority is connected.
+/// The longest allowed time without a successful strong operation while a majority is connected.
 pub const STRONG_GAP_NS: u64 = 10_000_000_000;
-/// A time without any try that is longer than this ends a gap.
+/// A gap ends if no operation is attempted for longer than this.
 pub const IDLE_NS: u64 = 2_000_000_000;
-/// The same where none was served at all.
+/// The longest allowed gap if no strong operation was served at all.
 pub const STRONG_NONE_NS: u64 = 5_000_000_000;
-/// Most operations that a violation shows.
+/// The maximum number of operations that a violation lists.
 const SHOWN: usize = 8;
 
-/// Reasons of failures that the asker is to blame for: another request would have been served.
+/// Error reasons that the client causes: a different request would have been served.
 const ASKER: &[&str] = &[
     "UNKNOWN_KEYSPACE",
     "WRONG_TYPE",
@@ -45,48 +45,49 @@ const ASKER: &[&str] = &[
     "SESSION_TOKEN_MALFORMED",
     "SESSION_TOKEN_NEWER",
     "SESSION_TOKEN_OTHER_CLUSTER",
-    // What the session has seen may lie in a region that is away: without the token it would have been served.
+    // The session may depend on writes in an unreachable region. Without the token, the request would have been served.
     "SESSION_UNAVAILABLE",
-    // Said once.
+    // Reported only once.
     "SESSION_LOST",
     "TOPOLOGY_EPOCH_DIFFERS",
     "OVERFLOW",
     "BELOW_ZERO",
-    // A region takes what it holds of a quota, and no more while it is alone.
+    // An isolated region can spend only its own share of a quota.
     "SHARES_UNREACHABLE",
     "TOO_MANY_SIBLINGS",
     "BUNDLE_FULL",
     "UNKNOWN_OUTCOME",
 ];
 
-/// How the cluster stood for a while.
+/// A period in which the state of the faults did not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Period {
-    /// From here, nanoseconds: the action was in force.
+    /// The start in nanoseconds, when the action had taken effect.
     pub from_ns: u64,
-    /// To here: the next action began, or the last client was done.
+    /// The end, when the next action began or the last client finished.
     pub until_ns: u64,
-    /// The line that says so, as position in [`History::records`].
+    /// The position of the nemesis line in [`History::records`].
     pub line: usize,
-    /// What it says.
+    /// The content of the nemesis line.
     pub event: FaultEvent,
 }
 
-/// A time in which operations were tried and none was served.
+/// An interval in which operations were attempted but none was served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// When the first of them was asked for, or the last one before was served, if that was later.
+    /// The invocation of the first attempt, or the previous success if that was later.
     pub from_ns: u64,
-    /// When the next one was served, or the period ended.
+    /// The time of the next success, or the end of the period.
     pub until_ns: u64,
-    /// Their level.
+    /// The consistency level of the operations.
     pub level: Level,
-    /// The region that was asked; `None` for all that were not isolated, where the lines do not name the majority.
+    /// The region that was called. `None` stands for all non-isolated regions, if the history does not name the
+    /// majority.
     pub region: Option<String>,
 }
 
 impl Gap {
-    /// How long it was.
+    /// The length of the gap.
     #[must_use]
     pub fn length_ns(&self) -> u64 {
         self.until_ns - self.from_ns
@@ -140,8 +141,8 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Ok
 }
 
-/// The longest gap of every time in which one is judged: strong operations while a majority was connected, and
-/// eventual ones in isolated regions. By time. Empty where nothing is judged, or nothing was tried.
+/// Returns the longest gap of each checked span, in time order. The spans cover strong operations while a majority was
+/// connected, and eventual operations in isolated regions. Empty if there is no such span or no attempt.
 #[must_use]
 pub fn gaps(history: &History) -> Vec<Gap> {
     let Ok(periods) = periods(history) else {
@@ -158,7 +159,7 @@ pub fn gaps(history: &History) -> Vec<Gap> {
     gaps
 }
 
-/// What the structured nemesis lines say, in order of time. Between two periods an action was under way.
+/// Parses the structured nemesis lines into periods, in time order. Between two periods, an action was in progress.
 ///
 /// # Errors
 /// Names a line that cannot be read.
@@ -191,7 +192,7 @@ struct Span<'p> {
     until: u64,
     level: Level,
     region: Option<&'p str>,
-    /// Regions that were isolated at any time of it.
+    /// Regions that were isolated at any time during the span.
     isolated: BTreeSet<&'p str>,
     /// The nemesis line with which it began.
     line: usize,
@@ -208,7 +209,7 @@ fn connected(period: &Period) -> &[String] {
     }
 }
 
-/// What is judged when.
+/// Derives the spans to check from the periods.
 fn spans(periods: &[Period]) -> Vec<Span<'_>> {
     let mut spans = Vec::new();
     let names = |of: fn(&Period) -> &[String]| -> BTreeSet<&str> {
@@ -230,7 +231,7 @@ fn spans(periods: &[Period]) -> Vec<Span<'_>> {
     spans
 }
 
-/// The spans in which something holds. Over an action that changes nothing about it, a span goes on.
+/// The spans in which a condition holds. A span continues across an action that does not affect the condition.
 fn while_true<'p>(
     periods: &'p [Period],
     level: Level,
@@ -263,7 +264,7 @@ fn while_true<'p>(
     spans
 }
 
-/// Lines of the operations of one level, by invocation, each with the latest end of all up to it.
+/// The lines of one level's operations, sorted by invocation, each with the latest end time so far.
 struct LevelOperations(Vec<(usize, u64)>);
 
 impl LevelOperations {
@@ -284,7 +285,7 @@ impl LevelOperations {
         Self(lines)
     }
 
-    /// Those that a span is about, by invocation.
+    /// The operations that belong to a span, sorted by invocation.
     fn within(&self, history: &History, span: &Span<'_>) -> Vec<usize> {
         let first = self.0.partition_point(|(_, latest)| *latest <= span.from);
         let asked = self.0[first..].iter().map(|(line, _)| *line);
@@ -305,7 +306,7 @@ impl LevelOperations {
 }
 
 impl Span<'_> {
-    /// The longest time within the span in which some of `tried` was under way and none was served.
+    /// The longest interval within the span in which an operation of `tried` was in flight and none was served.
     fn gap(&self, history: &History, tried: &[usize]) -> Option<Gap> {
         let records = || tried.iter().map(|&line| &history.records[line]);
         let ends = records().filter(|record| is_served(record)).map(end);
@@ -313,7 +314,7 @@ impl Span<'_> {
         ends.push(self.until);
         ends.sort_unstable();
         let mut waiting = records().peekable();
-        // The latest end of what was asked for so far, and the last time that something was served.
+        // The latest end of the operations so far, and the time of the last success.
         let (mut open, mut before) = (0, self.from);
         let mut longest: Option<(u64, u64)> = None;
         let mut note = |from: Option<u64>, until: u64| {
@@ -323,7 +324,7 @@ impl Span<'_> {
             let mut begun = (open > before).then_some(before);
             while let Some(record) = waiting.next_if(|record| record.invoke_ns < served) {
                 let asked = record.invoke_ns.max(before);
-                // Where nobody asks for long, nobody knows whether it would have been served.
+                // A long interval without requests says nothing about availability.
                 if begun.is_none() || open.saturating_add(IDLE_NS) < asked {
                     note(begun, open.min(served));
                     begun = Some(asked);
@@ -343,7 +344,7 @@ impl Span<'_> {
     }
 }
 
-/// The longer of two times.
+/// The longer of two intervals.
 fn longer(a: Option<(u64, u64)>, b: Option<(u64, u64)>) -> Option<(u64, u64)> {
     a.into_iter()
         .chain(b)
@@ -353,14 +354,14 @@ fn longer(a: Option<(u64, u64)>, b: Option<(u64, u64)>) -> Option<(u64, u64)> {
         })
 }
 
-/// When the client was done with it.
+/// The time at which the client stopped waiting for the operation.
 fn end(record: &Record) -> u64 {
     record.complete_ns.unwrap_or(u64::MAX)
 }
 
-/// Whether it got its answer; a condition that did not hold is one.
+/// Whether the operation got an answer. A failed condition counts as an answer.
 fn is_served(record: &Record) -> bool {
-    // What a destroyed disk may have taken along had been acknowledged.
+    // A write that a destroyed disk may have lost was still acknowledged.
     let forgiven = record.error.as_deref() == Some(DISK_LOST);
     record.status == Status::Ok || record.is_refused() || forgiven
 }

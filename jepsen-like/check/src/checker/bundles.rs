@@ -20,7 +20,7 @@ pub const NAME: &str = "bundles";
 /// States visited for one key before the answer is unknown.
 const BUDGET: u64 = 500_000;
 
-/// A register's content; `None` for nothing.
+/// A register's value; `None` if it is absent.
 type Content<'h> = Option<&'h str>;
 
 /// Decides the property.
@@ -49,7 +49,8 @@ pub fn check(history: &History) -> Verdict {
     })
 }
 
-/// What an operation must have seen: what had ended before it began, and is promised to its session or level.
+/// The operations that an operation must observe: they completed before it began, and its session or level guarantees
+/// them.
 fn seen<'k, 'h>(
     key: &'k KeyIndex<'h>,
     by: &'k Operation<'h>,
@@ -61,8 +62,8 @@ fn seen<'k, 'h>(
     })
 }
 
-/// Since when what an operation finds may have been there. What a weak read shows may be older than the read, and its session may
-/// be shown the same once more.
+/// For each operation, the earliest time of the state that it may observe. A weak read may return a state from before its
+/// invocation, and its session may read that state again.
 fn since(key: &KeyIndex<'_>) -> Vec<u64> {
     let mut all: Vec<u64> = Vec::new();
     for operation in &key.operations {
@@ -76,14 +77,14 @@ fn since(key: &KeyIndex<'_>) -> Vec<u64> {
     all
 }
 
-/// What a call asks for or shows of registers.
+/// The register values that a call expects or returns.
 type Registers<'h> = BTreeMap<&'h str, Content<'h>>;
 
 /// A call with a known outcome.
 struct Call<'h> {
     line: usize,
     span: Span,
-    /// What it found there, or with `refused` did not all find.
+    /// The values that the call found. With `refused`, at least one of them did not match.
     found: Registers<'h>,
     refused: bool,
     writes: Registers<'h>,
@@ -105,7 +106,7 @@ struct Bundle<'h> {
     open: Vec<UnknownWrite<'h>>,
 }
 
-/// What the registers hold, and which of the open writes took effect.
+/// The register values, and the writes with an unknown outcome that have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct State<'h> {
     held: Registers<'h>,
@@ -163,8 +164,8 @@ impl<'h> Bundle<'h> {
         bundle
     }
 
-    /// Whether an open write can explain anything. One that nobody saw and that made no condition fail may as well have had
-    /// no effect.
+    /// Whether a write with an unknown outcome can explain any result. It can be ignored if no read saw it and it made no
+    /// condition fail.
     fn needs(&self, open: &UnknownWrite<'h>) -> bool {
         open.writes.iter().any(|(register, content)| {
             let mut calls = self.calls.iter();
@@ -176,7 +177,7 @@ impl<'h> Bundle<'h> {
         })
     }
 
-    /// Every state to which open writes can lead from here, this one first.
+    /// Every state that writes with an unknown outcome can reach from `state`, starting with `state` itself.
     fn reached(&self, state: &State<'h>, bound: u64) -> Vec<State<'h>> {
         let mut known = BTreeSet::from([state.clone()]);
         let mut reached = vec![state.clone()];
@@ -218,7 +219,7 @@ impl<'h> Call<'h> {
         }
     }
 
-    /// A read that succeeded; a weak one may show what was there at any time since this moment.
+    /// A successful read. A weak read may return any state from `since` onward.
     fn read(history: &'h History, line: usize, since: u64) -> Option<Self> {
         let record = &history.records[line];
         let newest = index::is_strong(record) || record.op == Op::Final;
@@ -246,7 +247,7 @@ impl<'h> Call<'h> {
         state.version >= self.least && state.shows(&self.found) != self.refused
     }
 
-    /// What is there when it is done.
+    /// The state after the call.
     fn after(&self, state: &State<'h>) -> State<'h> {
         let mut after = state.with(&self.writes);
         after.version = after.version.max(self.version);
@@ -287,7 +288,7 @@ impl<'h> Model for Bundle<'h> {
         self.calls[call].writes.is_empty()
     }
 
-    /// Versions tell in which order the writes took effect. A version is written before it is shown.
+    /// Versions give the order in which the writes took effect. The write of a version precedes its reads.
     fn rank(&self, call: usize) -> u32 {
         let own = &self.calls[call];
         let before = |other: &&Call<'_>| other.version < own.version;
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_whole_and_rest_on_each_other() {
+    fn bundle_writes_are_atomic_and_ordered() {
         let first = alter(&[], &[("a", "v1"), ("b", "v1")], 10);
         let second = alter(&[("a", "v1")], &[("b", "v2")], 20);
         let with = |last: Record| check(&history([first.clone(), second.clone(), last]));
@@ -350,7 +351,7 @@ mod tests {
         assert_eq!(after("v1", "v2"), Verdict::Ok);
         assert_violation(&after("v1", "v1"), "no order explains", &[2]);
         assert!(!after("", "v2").is_ok());
-        // Somebody who reads weakly may be behind, and sees no mixture.
+        // A weak read may be stale, but never mixes two writes.
         let weak = |a, b| with(shows(Eventual, &[("a", a), ("b", b)], 30));
         assert_eq!(weak("v1", "v1"), Verdict::Ok);
         assert_eq!(weak("", ""), Verdict::Ok);
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_known_outcome_may_take_effect_whenever_its_conditions_hold() {
+    fn write_with_unknown_outcome_may_apply_whenever_its_conditions_hold() {
         let first = alter(&[], &[("a", "v1"), ("b", "v1")], 10);
         let open = |expect: &[(&str, &str)]| alter(expect, &[("a", "v2"), ("b", "v2")], 20).info();
         let over = alter(&[], &[("a", "v3")], 30);
@@ -380,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_may_be_shown_the_same_twice_and_nothing_older_after_it() {
+    fn a_session_may_reread_a_state_but_not_an_older_one() {
         let write = |value, etag, at| alter(&[], &[("a", value)], at).etag(etag);
         let read = |value, etag, at| {
             let read = shows(Session, &[("a", value)], at);

@@ -46,10 +46,10 @@ mod cells;
 #[cfg(test)]
 mod tests;
 
-/// Most clock entries kept in memory (sessions times writes).
+/// The maximum number of clock entries in memory (sessions times writes).
 const MAX_CLOCKS: usize = 400_000_000;
 
-/// One of the four.
+/// One of the four session guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Guarantee {
     ReadYourWrites,
@@ -61,7 +61,7 @@ pub(super) enum Guarantee {
 /// How much of each session's log is known: entry `s` is a length.
 type Clock = Vec<u32>;
 
-/// What a session knew at some moment.
+/// A session's knowledge at one moment.
 #[derive(Clone)]
 struct Knowledge {
     /// Length of its own log.
@@ -100,15 +100,16 @@ fn of_keys(history: &History, name: &'static str, guarantee: Guarantee) -> Verdi
     }
 }
 
-/// Finds a final read that shows an element whose removal had seen every add: the explanation and both lines.
+/// Finds a final read that shows an element although a removal had seen every add. Returns the explanation and both
+/// lines.
 ///
 /// # Errors
-/// Says why the sessions' knowledge cannot be followed.
+/// When the sessions' knowledge cannot be tracked.
 pub(super) fn undone_removal(history: &History) -> Result<Option<(String, Vec<usize>)>, String> {
     let keys = index::by_key(history);
     let cells = Cells::of(history, &keys)?;
     let mut engine = Engine::new(history, &keys, cells, Guarantee::ReadYourWrites);
-    // Whatever it finds is reported under its own name; here its logs are wanted.
+    // Only the engine's logs are needed here. Its violations are reported by their own checkers.
     engine.run();
     let finals = keys.iter().flat_map(|key| key.finals.iter().copied());
     let mut undone = finals.filter_map(|last| {
@@ -134,21 +135,21 @@ struct Engine<'h> {
     guarantee: Guarantee,
     cells: Cells<'h>,
     sessions: BTreeMap<&'h str, usize>,
-    /// Per session, what it knows now.
+    /// The current knowledge of each session.
     now: Vec<Knowledge>,
-    /// Per line in flight or write done, what its session knew when it was invoked.
+    /// For each operation in flight and each completed write, the knowledge of its session at the invocation.
     then: BTreeMap<usize, Knowledge>,
     /// Session writes in the history.
     writes: usize,
 }
 
-/// Why something must be seen: it was learned by `session`, at a length of its log below `upto`.
+/// The reason why a state must be visible: `session` learned it at a position of its log below `upto`.
 struct Reason {
     session: usize,
-    /// Entries from here on count.
+    /// The first log position that counts.
     from: u32,
     upto: u32,
-    /// The writes or the reads of that log.
+    /// Whether the writes of the log count, or its reads.
     writes: bool,
 }
 
@@ -190,7 +191,7 @@ impl<'h> Engine<'h> {
         }
     }
 
-    /// Goes through the history in order of time.
+    /// Processes the history in time order.
     fn run(&mut self) -> Option<(String, Vec<usize>)> {
         let mut moments = Vec::new();
         for (line, record) in self.history.records.iter().enumerate() {
@@ -275,7 +276,7 @@ impl<'h> Engine<'h> {
         None
     }
 
-    /// A write at these levels is ordered after what its session knows of the same register.
+    /// Checks that a session or strong write is ordered after the versions of the register that its session knows.
     fn judge_write(
         &self,
         session: usize,
@@ -327,7 +328,7 @@ impl<'h> Engine<'h> {
             .collect()
     }
 
-    /// Which parts of `learner`'s log a write by `session` must stand above under the guarantee.
+    /// The parts of `learner`'s log that a write by `session` must be ordered after under the guarantee.
     fn write_reasons(&self, session: usize, known: &Knowledge, learner: usize) -> Vec<Reason> {
         let part = |upto, writes| Reason {
             session: learner,
@@ -344,7 +345,7 @@ impl<'h> Engine<'h> {
         }
     }
 
-    /// After a read the session knows what the writers of what it read knew.
+    /// Adds the knowledge of the writers that a read observed to the reader's session.
     fn inherit(&mut self, session: usize, line: usize) {
         for write in self.cells.observed(line) {
             let record = &self.history.records[write];
@@ -400,7 +401,7 @@ impl<'h> Engine<'h> {
     }
 }
 
-/// Whether a line's outcome says that it was done or seen.
+/// Whether the line's outcome proves that the operation wrote or read something.
 fn is_known(record: &Record) -> bool {
     matches!(Outcome::of(record), Outcome::Ok | Outcome::Refused)
 }

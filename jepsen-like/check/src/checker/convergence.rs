@@ -56,7 +56,7 @@ pub fn check(history: &History) -> Verdict {
     }
 }
 
-/// A final state as text; equal states give equal texts.
+/// A final state as a string. Equal states give equal strings.
 fn state(record: &Record) -> String {
     let value = match &record.value {
         Some(Datum::Text(text)) => format!("\"{text}\""),
@@ -79,7 +79,7 @@ fn digests_differ(history: &History) -> Option<Verdict> {
     let mut order: Vec<usize> = (0..history.records.len()).collect();
     order.retain(|&line| history.records[line].op == Op::Digest);
     order.sort_by_key(|&line| (history.records[line].invoke_ns, line));
-    // The last of each node for each label counts.
+    // Only each node's last digest for a label counts.
     let mut last: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for line in order {
         let record = &history.records[line];
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_read_is_unknown() {
+    fn missing_final_reads_give_an_unknown_verdict() {
         assert_unknown(&check(&history([])), "no final read and no digest");
         let put = op(1, Op::Put, Strong, 1, 2).text("a").etag("1");
         let other = last("eu", None).key("t/other");

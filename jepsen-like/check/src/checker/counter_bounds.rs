@@ -66,14 +66,14 @@ impl RunningSum {
         Self(steps)
     }
 
-    /// The sum of what was at or before `until`.
+    /// The sum of the amounts at or before `until`.
     fn until(&self, until: u64) -> i128 {
         let count = self.0.partition_point(|(at, _)| *at <= until);
         count.checked_sub(1).map_or(0, |last| self.0[last].1)
     }
 }
 
-/// What the increments of one counter allow, with amounts below zero and above it summed up apart.
+/// The bounds that a counter's increments allow. Negative and positive amounts are summed separately.
 struct Bounds {
     /// By invocation: the increments that took effect or may have.
     falls: RunningSum,
@@ -81,13 +81,13 @@ struct Bounds {
     /// By completion: the strong ones that were acknowledged.
     strong_falls: RunningSum,
     strong_rises: RunningSum,
-    /// Of the final total.
+    /// The bounds of the final total.
     last: (i128, i128),
 }
 
 impl Bounds {
     /// # Errors
-    /// Names a counter with an increment without an amount.
+    /// When an increment of the counter has no amount.
     fn of(key: &KeyIndex<'_>) -> Result<Self, String> {
         let (mut tried, mut strong, mut last) = (Vec::new(), Vec::new(), (0, 0));
         for operation in key.operations.iter().filter(|o| o.may_apply()) {
@@ -124,7 +124,7 @@ impl Bounds {
         }
         let until = record.complete_ns.unwrap_or(u64::MAX);
         let (mut least, mut most) = (self.falls.until(until), self.rises.until(until));
-        // What a strong read must have seen counts in full, whatever its sign.
+        // An increment that a strong read must observe counts toward both bounds, whatever its sign.
         if record.level == Some(Level::Strong)
             && let Some(before) = record.invoke_ns.checked_sub(1)
         {
@@ -149,7 +149,7 @@ mod tests {
         op(2, Op::Read, level, at, at + 5).int(total)
     }
 
-    /// Judges `records` and a last one, which must be at fault with `part` or, without, fit.
+    /// Checks `records` followed by `last`. Expects a violation that contains `part`, or success if `part` is `None`.
     #[track_caller]
     fn judge(records: &[Record], last: Record, part: Option<&str>) {
         let mut records = records.to_vec();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn final_totals_are_the_acknowledged_and_some_of_the_unknown() {
+    fn final_totals_include_all_acknowledged_and_some_unknown_increments() {
         let records = [
             incr(1, Eventual, 10),
             incr(1, Strong, 20),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_show_no_more_than_was_tried() {
+    fn reads_include_only_attempted_increments() {
         let records = [incr(5, Eventual, 10), incr(-1, Eventual, 100).info()];
         judge(&records, read(0, Eventual, 12), None);
         judge(&records, read(5, Eventual, 12), None);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_reads_show_what_strong_increments_added_before() {
+    fn strong_reads_include_earlier_strong_increments() {
         let records = [
             incr(5, Strong, 10),
             incr(-2, Strong, 20),
@@ -206,7 +206,7 @@ mod tests {
         }
         judge(&records, read(2, Strong, 60), Some("between 3 and 19"));
         judge(&records, read(20, Strong, 60), Some("between 3 and 19"));
-        // One that was still under way may be missing, and a weaker read may lack them all.
+        // An increment in flight may be missing, and a weaker read may miss all increments.
         judge(&records, read(5, Strong, 22), None);
         judge(&records, read(2, Strong, 22), Some("between 3 and 5"));
         judge(&records, read(0, Eventual, 60), None);

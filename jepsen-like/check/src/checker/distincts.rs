@@ -46,7 +46,7 @@ fn fault(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
     })
 }
 
-/// What a count tells that has these items in it.
+/// The estimate of a sketch that contains these items.
 fn estimate<'h>(items: impl Iterator<Item = &'h str>) -> i64 {
     let mut all = State::Distinct(Distinct::default());
     for item in items {

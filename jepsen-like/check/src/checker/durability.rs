@@ -19,7 +19,7 @@ use crate::history::{History, Op, Record};
 /// Name of the property.
 pub const NAME: &str = "durability";
 
-/// What is wrong with one final read: the explanation and the lines that prove it.
+/// A violation in one final read: the explanation and the lines that prove it.
 type Loss = (String, Vec<usize>);
 
 /// Decides the property. A key with an acknowledged write and without a final read from every region is unknown.
@@ -50,7 +50,7 @@ fn judge(
     if !writes.clone().any(|operation| operation.may_apply()) {
         return Ok(None);
     }
-    // A loss in an answer that did come is a loss, whatever the other regions would say.
+    // A loss in one region is a violation even if other regions did not answer.
     let (lines, missing) = match finals.answered(key) {
         Ok(lines) => (lines, None),
         Err(why) => (key.finals.clone(), Some(why)),
@@ -93,7 +93,7 @@ fn register(operations: &[Operation<'_>], last: &Record) -> Result<Option<Loss>,
         .filter(|(operation, _)| operation.op().is_write() && operation.outcome == Outcome::Ok);
     let mut highest: Option<(&str, &Operation<'_>)> = None;
     for (operation, version) in acked {
-        // The reply to an atomic write names none: of its rows it is the first read that does.
+        // The reply to an atomic write has no version, so the versions of its rows are known only from reads.
         let Some(version) = *version else { continue };
         if highest.is_none_or(|(high, _)| high < version) {
             highest = Some((version, operation));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn without_final_reads_nothing_is_known() {
+    fn verdict_is_unknown_without_final_reads() {
         assert_unknown(&check(&history([put("a", "1")])), "no final read");
         let other = end("us", "z", "1").key("t/other");
         let half = history([put("a", "1"), end("eu", "a", "1"), other]);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_end_at_what_was_acknowledged_and_perhaps_more() {
+    fn final_counters_include_at_least_the_acknowledged_increments() {
         const UNIT: i64 = 1 << index::LOW_BITS;
         let incr = |amount, level| op(1, Op::Incr, level, 10, 11).int(amount);
         let base = [
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_keep_what_no_removal_can_have_taken() {
+    fn sets_keep_elements_that_no_removal_observed() {
         let add = op(1, Op::Add, Eventual, 10, 11).text("e");
         let remove = |at| op(2, Op::Remove, Eventual, at, at + 1).text("e");
         let without = last("eu", Some(members(&[])));

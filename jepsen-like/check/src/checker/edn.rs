@@ -13,7 +13,7 @@ use super::spread::Spread;
 use crate::history::events::FaultEvent;
 use crate::history::{Datum, Expect, History, Level, Op, Record};
 
-/// Processes of a history are below this; those that read the further keys of a read of several are above.
+/// A history's process numbers are below this. Higher numbers are used for the additional keys of a multi-key read.
 const PROCESSES: u64 = 1 << 32;
 
 /// Why a history could not be written as EDN.
@@ -22,7 +22,7 @@ pub enum EdnError {
     /// The writer failed.
     #[error("edn: {0}")]
     Io(#[from] io::Error),
-    /// A process began something before it had ended what it did: Jepsen's tools refuse that.
+    /// A process has two overlapping operations, which Jepsen's tools reject.
     #[error(
         "edn: the operation on line {line} starts before the previous operation of its process ended; run `check` for details"
     )]
@@ -32,13 +32,13 @@ pub enum EdnError {
     },
 }
 
-/// Writes a history as EDN, one map a line; of one key only, if there is one given. Returns how many maps.
+/// Writes a history as EDN, one map per line, limited to `key` if it is given. Returns the number of maps.
 ///
-/// Operations on keys and, if all keys are written, nemesis lines; final reads, digests and usage are left out, and so
-/// are reads of several keys that did not succeed. One that did is a read of each key, each by a process of its own.
+/// The output has the operations on keys and, without `key`, the nemesis lines. It omits final reads, digests, usage
+/// and unsuccessful multi-key reads. A successful multi-key read becomes one read per key, each in its own process.
 ///
 /// # Errors
-/// When the writer fails, and when a process does two things at once.
+/// When the writer fails, or a process has overlapping operations.
 pub fn write(history: &History, key: Option<&str>, out: impl Write) -> Result<usize, EdnError> {
     let Some(mut spread) = Spread::of(history) else {
         return write_keys(history, key, out);
@@ -60,7 +60,7 @@ pub fn write(history: &History, key: Option<&str>, out: impl Write) -> Result<us
 
 fn write_keys(history: &History, key: Option<&str>, out: impl Write) -> Result<usize, EdnError> {
     let mut keys = index::by_key(history);
-    // What is neither a register, a counter nor a set is nothing that Jepsen's tools have a model of.
+    // Jepsen's tools have models only for registers, counters and sets.
     keys.retain(|index| index.kind.is_some() && key.is_none_or(|key| key == index.key));
     let mut moments = Vec::new();
     let mut threads = Threads::of(&keys);
@@ -80,7 +80,7 @@ fn write_keys(history: &History, key: Option<&str>, out: impl Write) -> Result<u
             }
         }
     }
-    // Of equal times invocations stand first: such operations are concurrent.
+    // At equal times, invocations come first, so that the operations are concurrent.
     moments.sort_by_key(|(time, rank, line, _)| (*time, *rank, *line));
     let last = moments.iter().map(|(time, ..)| *time);
     let last = last.filter(|time| *time != u64::MAX).max().unwrap_or(0);
@@ -114,11 +114,12 @@ enum Event<'h> {
     Nemesis(&'h Record),
 }
 
-/// Who runs what: a thread runs one call at a time, under a number that changes after an unknown outcome.
+/// Assigns operations to threads. A thread runs one call at a time, and its process number changes after an unknown
+/// outcome.
 struct Threads {
-    /// By process of our format.
+    /// The thread of each process in the history.
     of_process: BTreeMap<u64, usize>,
-    /// The number of each, and whether it has a call under way.
+    /// Each thread's process number, and whether it has a call in flight.
     now: Vec<(usize, bool)>,
 }
 
@@ -136,8 +137,8 @@ impl Threads {
         }
     }
 
-    /// The thread of an operation. One that was repeated has a thread of its own: its process may have done something
-    /// else in between.
+    /// Picks the thread of an operation. A retried operation gets its own thread, because its process may have run
+    /// other operations between the attempts.
     fn take(&mut self, operation: &Operation<'_>) -> usize {
         if operation.lines.len() == 1
             && let Some(thread) = self.of_process.get(&operation.record.process)
@@ -181,7 +182,7 @@ struct Call<'h> {
     /// `u64::MAX`: after everything else.
     complete: u64,
     function: &'static str,
-    /// The value as it was asked, and as it was answered.
+    /// The value at the invocation and at the completion.
     asked: String,
     answered: String,
 }
@@ -192,7 +193,7 @@ impl<'h> Call<'h> {
         let calls = key.operations.iter().map(|operation| {
             let (function, asked, answered) = shape(key, &writers, operation.record);
             let complete = match operation.outcome {
-                // The client gave up, but only its last attempt says when.
+                // The time at which the client stopped waiting comes from the last attempt.
                 Outcome::Unknown => {
                     let ends = operation.lines.iter();
                     let ends = ends.map(|&line| history.records[line].complete_ns);
@@ -249,7 +250,7 @@ impl<'h> Call<'h> {
     }
 }
 
-/// The function of an operation, its value as asked and its value as answered.
+/// The function of an operation, and its values at the invocation and at the completion.
 fn shape(
     key: &KeyIndex<'_>,
     writers: &Writers<'_>,
@@ -310,7 +311,7 @@ fn nemesis(record: &Record, time: u64, index: usize) -> String {
         };
     let said = match &record.value {
         Some(Datum::Text(text)) => quote(text),
-        // Values are plain data, and always have a form as JSON.
+        // Values are plain data, so JSON serialization cannot fail.
         Some(value) => quote(&serde_json::to_string(value).unwrap_or_default()),
         None => nil(),
     };
@@ -319,7 +320,7 @@ fn nemesis(record: &Record, time: u64, index: usize) -> String {
     )
 }
 
-/// A string of EDN.
+/// Quotes a string for EDN.
 fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::index::KeyIndex;
 use crate::history::{History, Op, Status};
 
-/// Regions that were asked for the final state, by keyspace.
+/// The regions that were queried for the final state, by keyspace.
 pub(super) struct Finals<'h> {
     history: &'h History,
     regions: BTreeMap<&'h str, BTreeSet<&'h str>>,
@@ -25,8 +25,8 @@ impl<'h> Finals<'h> {
     /// Lines of the final reads of a key that were answered, in order of time.
     ///
     /// # Errors
-    /// Says which region's answer is missing. Every region that was asked about any key of the keyspace must have
-    /// answered for this one.
+    /// When a region's answer is missing. Every region that was queried for any key of the keyspace must have
+    /// answered for this key.
     pub(super) fn answered(&self, key: &KeyIndex<'_>) -> Result<Vec<usize>, String> {
         let answered = key.finals.iter().copied();
         let answered: Vec<usize> = answered

@@ -30,7 +30,7 @@ impl Kind {
             Op::Put | Op::Get | Op::Delete | Op::Cas => Some(Self::Register),
             Op::Incr | Op::Read => Some(Self::Counter),
             Op::Add | Op::Remove | Op::Contains | Op::Members => Some(Self::Set),
-            // Their key is none.
+            // These operations do not have a single key.
             Op::BatchGet | Op::Scan | Op::Atomic | Op::Page => None,
             // Each has a checker of its own.
             Op::Stock
@@ -51,7 +51,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Ok,
-    /// A condition that did not hold: nothing was written, but something was read.
+    /// The condition failed, so the operation is only a read.
     Refused,
     Unknown,
     Failed,
@@ -73,7 +73,8 @@ impl Outcome {
 pub(super) struct Operation<'h> {
     /// Positions of its attempts, by time of invocation.
     pub(super) lines: Vec<usize>,
-    /// The attempt that tells the outcome: the first that succeeded, else was refused, else is unknown.
+    /// The attempt that determines the outcome. A success takes precedence, then a failed condition, then an unknown
+    /// outcome.
     pub(super) record: &'h Record,
     pub(super) outcome: Outcome,
     /// Invocation of the first attempt.
@@ -113,12 +114,12 @@ impl Operation<'_> {
     }
 }
 
-/// Whether an operation was asked for at level strong.
+/// Whether an operation was requested at level `strong`.
 pub(super) fn is_strong(record: &Record) -> bool {
     record.level == Some(Level::Strong)
 }
 
-/// When the outcome of a line stood; an unknown one stays open for ever.
+/// The completion time of a line. An operation with an unknown outcome never completes.
 fn completion(record: &Record) -> u64 {
     match record.status {
         Status::Info => u64::MAX,
@@ -140,10 +141,10 @@ pub(super) struct KeyIndex<'h> {
     pub(super) finals: Vec<usize>,
 }
 
-/// What is wrong with a key: the explanation and the lines that prove it.
+/// A violation on one key: the explanation and the lines that prove it.
 pub(super) type KeyViolation = (String, Vec<usize>);
 
-/// Judges a history key by key: the first fault counts, else the first reason why something can not be told.
+/// Checks a history key by key. Returns the first violation or, without one, the first unknown verdict.
 pub(super) fn judge_keys(
     history: &History,
     property: &'static str,
@@ -163,8 +164,7 @@ pub(super) fn judge_keys(
     unknown.map_or(Verdict::Ok, |why| Verdict::Unknown { why })
 }
 
-/// The operations of a history by key, in the order of the keys. What is about several keys is not among them: see
-/// [`super::spread`].
+/// Groups a history's operations by key, in key order. Multi-key operations are omitted; see [`super::spread`].
 pub(super) fn by_key(history: &History) -> Vec<KeyIndex<'_>> {
     let mut order: Vec<usize> = (0..history.records.len()).collect();
     order.sort_by_key(|&position| (history.records[position].invoke_ns, position));
@@ -230,17 +230,17 @@ fn is_deleted_counter(history: &History, key: &KeyIndex<'_>) -> bool {
     has(Op::Delete) && (has(Op::Incr) || has(Op::Read) || key.finals.iter().any(is_total))
 }
 
-/// Who wrote which value and which version of one register. Numbers are positions in `operations`.
+/// The writer of each value and version of one register, as a position in `operations`.
 #[derive(Debug, Default)]
 pub(super) struct Writers<'h> {
     pub(super) by_value: BTreeMap<&'h str, usize>,
     pub(super) by_version: BTreeMap<&'h str, usize>,
-    /// Version of each operation that is a write, where a reply or a read told it.
+    /// The version of each write, if a reply or a read revealed it.
     pub(super) versions: Vec<Option<&'h str>>,
 }
 
 impl<'h> Writers<'h> {
-    /// Collects them. A write whose reply was lost has the version under which its value was read.
+    /// Builds the index. A write whose reply was lost gets the version with which its value was read.
     pub(super) fn of(operations: &[Operation<'h>]) -> Self {
         let mut writers = Self {
             versions: vec![None; operations.len()],
@@ -252,7 +252,7 @@ impl<'h> Writers<'h> {
             }
             if let Some(value) = operation.record.stores() {
                 let known = writers.by_value.entry(value).or_insert(at);
-                // A value of a failed attempt and of a good one belongs to the good one.
+                // If a failed and a successful attempt wrote the same value, the successful attempt owns it.
                 if !operations[*known].may_apply() {
                     *known = at;
                 }
@@ -283,8 +283,8 @@ impl<'h> Writers<'h> {
         }
     }
 
-    /// The version that a register operation read: of a get what it found, of a compare-and-set what it expected
-    /// or found. `None` if the history does not tell.
+    /// The version that a get found, or that a compare-and-set expected or found. `None` if the history does not
+    /// identify it.
     pub(super) fn version_read(&self, record: &'h Record) -> Option<&'h str> {
         match (record.op, Outcome::of(record)) {
             (Op::Get | Op::Final, Outcome::Ok) => record
@@ -301,7 +301,7 @@ impl<'h> Writers<'h> {
         }
     }
 
-    /// The write that a register operation read, if the history tells.
+    /// The write that a register operation read, if the history identifies it.
     pub(super) fn write_read(&self, record: &'h Record) -> Option<usize> {
         if matches!(record.op, Op::Get | Op::Final)
             && record.status == Status::Ok
@@ -325,7 +325,7 @@ pub(super) enum Increment {
 /// Decodes the increment of each operation of a counter; `None` for reads.
 ///
 /// # Errors
-/// Says which increment cannot be told apart in a total.
+/// When an increment cannot be identified in a total.
 pub(super) fn increments(
     key: &str,
     operations: &[Operation<'_>],

@@ -81,7 +81,7 @@ enum ObjectVerdict {
     Unknown(String),
 }
 
-/// What one search found, in terms of the operations searched.
+/// The result of one search, in terms of the operations searched.
 enum Answer {
     Order,
     None { stuck: Vec<usize>, idle: Vec<usize> },
@@ -166,7 +166,7 @@ impl<'h> Object<'h> {
         }
     }
 
-    /// The smallest history found that still has no order.
+    /// Builds the verdict from the smallest non-linearizable history that can be found.
     fn explain(&self, budget: u64) -> ObjectVerdict {
         let (operations, stuck) = minimise(self, budget);
         let strong = operations

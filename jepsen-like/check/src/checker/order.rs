@@ -3,8 +3,8 @@
 use super::index::is_strong;
 use crate::history::{Level, Op, Record};
 
-/// Whether a read must show what an operation did or saw that had ended before it began: one of its session, if that promises
-/// it; a strong one, if it is strong itself; in the end any.
+/// Whether a read must observe an operation that completed before it began. This holds for an operation of its own session if
+/// the level guarantees it, for two strong operations, and for every final read.
 pub(super) fn must_see(read: &Record, earlier: &Record) -> bool {
     let promised = |record: &Record| {
         let kept = record.op.is_write() && record.token_out.is_some();

@@ -37,7 +37,7 @@ fn of_keys(history: &History) -> Verdict {
     })
 }
 
-/// Lines of everything that may show something, by time of invocation.
+/// The lines of all operations that may observe a value, sorted by invocation.
 fn observers(history: &History, key: &KeyIndex<'_>) -> Vec<usize> {
     let lines = key.operations.iter().flat_map(|operation| &operation.lines);
     let mut lines: Vec<usize> = lines.chain(&key.finals).copied().collect();
@@ -77,7 +77,7 @@ fn register(history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
         }
     }
     let two = two_versions(history, key, &writers).find(|(at, _)| {
-        // Of a retried write it is the request id that was broken.
+        // The `request_ids` checker reports this for a retried write.
         key.operations[*at].lines.len() == 1
     });
     two.map(|(_, fault)| fault)
@@ -106,7 +106,7 @@ pub(super) fn two_versions<'k>(
     })
 }
 
-/// The value that stands under the version in a record's reply.
+/// The value that belongs to the version in a record's reply.
 fn shows(record: &Record) -> Option<&str> {
     match record.op {
         Op::Get | Op::Final => record.text(),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_seen_by_nobody() {
+    fn failed_writes_are_never_visible() {
         let failed = |record: Record| record.failed();
         let later = |what, level| op(2, what, level, 30, 31);
         let value = |value: &str| Some(Datum::Text(value.into()));
@@ -344,7 +344,7 @@ mod tests {
         for (write, observer) in observers {
             let verdict = check(&history([write.clone(), observer.clone()]));
             assert_violation(&verdict, "which failed", &[0, 1]);
-            // Had its outcome been unknown, it could have been seen.
+            // With an unknown outcome, the write could have been visible.
             let open = Record {
                 error: None,
                 ..write.clone().info()

@@ -29,7 +29,7 @@ pub fn check(history: &History) -> Verdict {
     })
 }
 
-/// What was added to a quota and taken from it, or may have been.
+/// The additions to a quota and the withdrawals from it that may have taken effect.
 struct Quota<'k, 'h> {
     writes: Vec<(&'k Operation<'h>, i64)>,
 }
@@ -45,14 +45,14 @@ impl<'k, 'h> Quota<'k, 'h> {
         }
     }
 
-    /// What had been added at most at this moment.
+    /// The largest amount that may have been added by `until`.
     fn added(&self, until: u64) -> i64 {
         let added = self.writes.iter();
         let added = added.filter(|(write, by)| *by > 0 && write.invoke <= until);
         added.map(|(_, by)| by).sum()
     }
 
-    /// The first taking that took what was not there.
+    /// Finds the first withdrawal that overdrew the quota.
     fn overdrawn(&self) -> Option<KeyViolation> {
         let taken = self.writes.iter().filter(|(_, by)| *by < 0);
         let mut taken: Vec<_> = taken
@@ -72,7 +72,7 @@ impl<'k, 'h> Quota<'k, 'h> {
         None
     }
 
-    /// A read that shows what cannot be.
+    /// Finds a read that returned an impossible amount.
     fn misread(&self, history: &History, key: &KeyIndex<'_>) -> Option<KeyViolation> {
         let reads = key.operations.iter().filter(|read| read.op() == Op::Left);
         let reads = reads.flat_map(|read| &read.lines).chain(&key.finals);
@@ -84,7 +84,7 @@ impl<'k, 'h> Quota<'k, 'h> {
         })
     }
 
-    /// A final read that is no sum of what was written before it.
+    /// Finds a final read that is not a possible sum of the earlier writes.
     fn wrong_in_the_end(
         &self,
         history: &History,
@@ -114,7 +114,7 @@ impl<'k, 'h> Quota<'k, 'h> {
     }
 }
 
-/// What a read says is left.
+/// The remaining amount that a read returned.
 fn left(record: &Record) -> Option<i64> {
     let done = Outcome::of(record) == Outcome::Ok;
     record.integer().filter(|_| done)
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_taken_than_was_added() {
+    fn withdrawals_do_not_exceed_additions() {
         let good = [stock(10, 10), stock(-4, 20), stock(-6, 30), end(0)];
         assert_eq!(check(&history(good.clone())), Verdict::Ok);
         let more = good.into_iter().chain([stock(-1, 40)]);
@@ -144,7 +144,7 @@ mod tests {
             "t/k: 11 were taken, but only 10 had been added",
             &[1, 2, 4],
         );
-        // What was added later was not there; what may have been added was.
+        // A later addition does not cover a withdrawal, but an earlier addition with an unknown outcome does.
         let early = [stock(-4, 10), stock(10, 20)];
         assert_violation(&check(&history(early)), "0 had been added", &[0]);
         let open = [stock(10, 10).info(), stock(-4, 20), end(6)];
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_was_there() {
+    fn reads_stay_between_zero_and_the_amount_added() {
         let read = |left| op(9, Op::Left, Session, 30, 31).int(left);
         let shows = |left| check(&history([stock(10, 10), stock(-4, 20), read(left)]));
         assert_eq!(shows(6), Verdict::Ok);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_counts_once_in_the_end() {
+    fn final_read_counts_each_write_once() {
         let ends = |left| {
             let open = stock(-3, 40).info();
             check(&history([stock(10, 10), stock(-4, 20), open, end(left)]))
@@ -178,7 +178,7 @@ mod tests {
                 &[3],
             );
         }
-        // Both attempts of one request are one write; what follows the final read is not in it.
+        // Two attempts of one request are one write. The final read does not include later writes.
         let retried = [
             stock(10, 10).request("q").info(),
             stock(10, 20).request("q"),

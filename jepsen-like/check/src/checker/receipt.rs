@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::history::{Level, Record};
 
-/// What a reply says it is worth. Fields that no checker needs are left out.
+/// The fields of a receipt that the checkers need.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Receipt<'h> {
@@ -25,7 +25,7 @@ impl<'h> Receipt<'h> {
     /// The receipt of a line; `None` where there is none.
     ///
     /// # Errors
-    /// Says what is no receipt about it.
+    /// When the receipt is malformed.
     pub(super) fn of(record: &'h Record) -> Result<Option<Self>, String> {
         let Some(receipt) = &record.receipt else {
             return Ok(None);
@@ -39,7 +39,7 @@ impl<'h> Receipt<'h> {
     /// The level that was reached; `None` where it is not named.
     ///
     /// # Errors
-    /// Names a level that histories do not know.
+    /// When the level is unknown.
     pub(super) fn level(&self) -> Result<Option<Level>, String> {
         Ok(Some(match self.level {
             None => return Ok(None),

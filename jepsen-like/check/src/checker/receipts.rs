@@ -44,7 +44,7 @@ pub fn check(history: &History) -> Verdict {
     unknown.map_or(Verdict::Ok, |why| Verdict::Unknown { why })
 }
 
-/// What the lines of a history say of the cluster.
+/// The cluster's topology, as derived from the history.
 struct Cluster<'h> {
     regions: BTreeSet<&'h str>,
     /// Nodes and, where a line names both, their regions.
@@ -76,7 +76,7 @@ impl<'h> Cluster<'h> {
         self.nodes.get(node).copied().flatten()
     }
 
-    /// What is not true of a receipt.
+    /// Explains the first false statement in a receipt.
     fn judge(&self, record: &Record, receipt: &Receipt<'_>) -> Result<Option<String>, String> {
         let reached = receipt.level()?;
         if let (Some(reached), Some(asked)) = (reached, record.level)
@@ -96,7 +96,7 @@ impl<'h> Cluster<'h> {
         Ok(fault)
     }
 
-    /// Who served it, against who was asked.
+    /// Checks that the serving node and region are the ones that the client called.
     fn server(&self, record: &Record, receipt: &Receipt<'_>) -> Option<String> {
         if let Some(served_by) = receipt.served_by {
             match record.node.as_deref() {
@@ -118,7 +118,7 @@ impl<'h> Cluster<'h> {
             .then(|| format!("the request was served in {served_in}, but it was sent to {region}"))
     }
 
-    /// Regions that do not exist.
+    /// Finds regions in the receipt that do not exist.
     fn participants(&self, receipt: &Receipt<'_>) -> Option<String> {
         let regions = receipt.regions.as_deref()?;
         let durable = receipt.durable_regions.iter().flatten();
@@ -148,7 +148,7 @@ impl<'h> Cluster<'h> {
             }
         }
         if let (Some(regions), Some(replicas)) = (&receipt.regions, &receipt.replicas) {
-            // One voter of a region is not the region, so the other way round does not hold.
+            // The converse does not hold, because one voter is not a majority of its region.
             let voted: BTreeSet<&str> = replicas.iter().filter_map(|r| self.region_of(r)).collect();
             let known = replicas.iter().all(|r| self.region_of(r).is_some());
             let silent = regions.iter().find(|region| !voted.contains(**region));
@@ -284,7 +284,7 @@ mod tests {
             "wan_round_trips": 1, "staleness_ms": null,
         });
         assert_eq!(judged(asked(Op::Put, Session, forwarded)), Verdict::Ok);
-        // A better level than asked for, and a receipt of somebody who has less to say.
+        // A stronger level than requested is valid, and so is a partial receipt.
         let mut better = asked(Op::Get, Strong, json!({}));
         better.level = Some(Eventual);
         better.receipt.as_mut().unwrap()["wan_round_trips"] = json!(0);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_and_servers_are_those_asked() {
+    fn level_and_server_must_match_the_request() {
         lies(
             asked(Op::Get, Strong, json!({"level": "session"})),
             "reports level session, but strong was requested",
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_operations_name_a_majority_and_its_price() {
+    fn strong_receipts_report_a_majority_and_a_round_trip() {
         let few = json!({"regions": ["eu"], "replicas": ["eu-1"]});
         lies(asked(Op::Get, Strong, few), "decided in 1 of 3 regions");
         let twice = json!({"durable_regions": ["eu", "eu"]});
@@ -330,7 +330,7 @@ mod tests {
             asked(Op::Put, Strong, json!({"replicas": ["eu-1", "ap-1"]})),
             "us took part, but the receipt lists none of its nodes",
         );
-        // A voter of a region of which no majority voted.
+        // A replica may vote in a region that did not reach a majority.
         let one_more = json!({"replicas": ["eu-1", "us-1", "ap-1"]});
         assert_eq!(judged(asked(Op::Put, Strong, one_more)), Verdict::Ok);
         lies(
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn weak_writes_are_durable_where_they_were_served_and_where_that_was_asked_for() {
+    fn weak_writes_are_durable_in_the_serving_and_requested_regions() {
         lies(
             asked(Op::Put, Eventual, json!({"durable_regions": []})),
             "a write that eu served is not durable there",
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_unknown_and_what_failed_is_not_judged() {
+    fn malformed_receipts_are_unknown_and_failed_operations_are_skipped() {
         let strange = asked(Op::Get, Eventual, json!({"level": "sturdy"}));
         assert_unknown(
             &judged(strange),

@@ -18,8 +18,8 @@ use crate::history::{History, Op};
 /// Name of the property.
 pub const NAME: &str = "request_ids";
 
-/// Attempts of one operation that are told apart at most: a write that took effect more often than that is seen by its
-/// first excess, too.
+/// The maximum number of attempts that are counted for one operation. A write that took effect more often is still
+/// detected by its first duplicate.
 const TRIES_MAX: i64 = 64;
 
 /// Decides the property.
@@ -52,7 +52,7 @@ fn id<'h>(operation: &Operation<'h>) -> &'h str {
     operation.record.request_id.as_deref().unwrap_or_default()
 }
 
-/// How often an operation was asked for, as far as the history tells and at most [`TRIES_MAX`].
+/// The number of attempts of an operation that the history shows, capped at [`TRIES_MAX`].
 fn tries(history: &History, operation: &Operation<'_>) -> i64 {
     let tries = |&line: &usize| {
         let record = &history.records[line];
@@ -67,7 +67,8 @@ fn tries(history: &History, operation: &Operation<'_>) -> i64 {
     lines.fold(0, i64::saturating_add).min(TRIES_MAX)
 }
 
-/// Attempts with different definite outcomes. "Failed" without a condition says only that this attempt did nothing.
+/// Finds attempts with different definite outcomes. A failure without a condition means only that this attempt had no
+/// effect.
 fn disagree(
     history: &History,
     key: &KeyIndex<'_>,
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_inside_of_one_line_are_attempts() {
+    fn retries_within_one_line_count_as_attempts() {
         let after = |attempts: u64| Record {
             receipt: Some(json!({ "attempts": attempts })),
             ..incr(4, Eventual, 10)
@@ -215,7 +216,7 @@ mod tests {
         assert_eq!(check(&history([after(2), end(4)])), Verdict::Ok);
         let twice = check(&history([after(2), end(8)]));
         assert_violation(&twice, "request q took effect 2 times", &[0, 1]);
-        // What was asked once, or without a name, is for other checkers. So is what its attempts do not explain.
+        // Other checkers cover operations with one attempt or without an ID, and totals that retries do not explain.
         let unnamed = Record {
             request_id: None,
             ..after(2)

@@ -11,16 +11,17 @@ use crate::history::{Datum, History, Record, Status};
 /// Name of the property.
 pub const NAME: &str = "resources";
 
-/// Most resident memory of a node, bytes.
+/// The maximum resident memory of a node, in bytes.
 pub const MEMORY_BYTES: u64 = 512 << 20;
-/// Most open files of a node: what Linux grants a process that does not ask for more.
+/// The maximum number of open files of a node, which is Linux's default limit.
 pub const FILES: u64 = 1024;
-/// Disk that a node may use before anything is written, bytes: journals grow to a size before they are cut.
+/// The disk space that a node may use regardless of its data, in bytes. Journals grow to a fixed size before they are
+/// truncated.
 pub const DISK_BASE_BYTES: u64 = 256 << 20;
-/// How often what was written may stand on a node's disk: in the log and in the data, each in the journal and, while
-/// it is compacted, twice.
+/// The allowed space amplification. A write is stored in the log and in the data, each also in the journal, and twice
+/// during compaction.
 pub const DISK_FACTOR: u64 = 16;
-/// What a write counts beside its key and value, bytes: version, dot, clocks and the entry's frame.
+/// The overhead of a write besides its key and value, in bytes: version, dot, clocks and framing.
 pub const WRITE_BYTES: u64 = 256;
 
 /// Decides the property.
@@ -76,7 +77,7 @@ impl WrittenBytes {
     }
 }
 
-/// Bytes that a write stands for.
+/// The number of bytes that a write counts for.
 fn size(record: &Record) -> u64 {
     let value = match &record.value {
         Some(Datum::Text(text)) => text.len(),
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_grows_with_what_was_written_before() {
+    fn disk_bound_grows_with_earlier_writes() {
         let put = |at| op(1, Op::Put, Eventual, at, at + 1).text("four").etag("1");
         let bound = DISK_BASE_BYTES + DISK_FACTOR * (WRITE_BYTES + 7);
         let with = |put: Record, disk| vec![put, used(1, disk, 1)];
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_measurement_without_figures_is_unknown_and_a_silent_node_is_not_judged() {
+    fn incomplete_sample_is_unknown_and_unresponsive_node_is_skipped() {
         let mut bare = used(1, 1, 1);
         bare.value = None;
         assert_unknown(&check(&history([bare.clone()])), "line 1: a measurement");

@@ -35,7 +35,7 @@ struct Write<'k, 'h> {
     value: Option<&'h str>,
     /// Positions of the writes that it has in its past.
     past: BTreeSet<usize>,
-    /// Whether it deletes whatever it meets.
+    /// Whether it is a delete without an etag, which removes all values on its replica.
     blind: bool,
 }
 
@@ -119,7 +119,7 @@ impl<'k, 'h> Row<'k, 'h> {
         })
     }
 
-    /// A value that nobody can have written.
+    /// Finds a value that no write can have stored.
     fn invented(&self, read: &Read<'h>) -> Option<KeyViolation> {
         let until = read.until();
         let invented = read.shown.iter().find(|value| {
@@ -150,7 +150,7 @@ impl<'k, 'h> Row<'k, 'h> {
                 .filter_map(|it| self.by_value.get(it))
                 .collect::<Vec<_>>()
         };
-        // What only a lost disk had was shown there, and arrives nowhere else.
+        // A value that only a destroyed disk held was visible there, but never reaches other nodes.
         let is_kept =
             |at: &&usize| self.writes[**at].operation.record.error.as_deref() != Some(DISK_LOST);
         arrived.extend(before.flat_map(writes_of).filter(is_kept));
@@ -158,7 +158,7 @@ impl<'k, 'h> Row<'k, 'h> {
         arrived
     }
 
-    /// What is wrong where a write has arrived.
+    /// Checks a read against one write that has reached it.
     fn judge(&self, read: &Read<'h>, at: usize) -> Option<KeyViolation> {
         let write = &self.writes[at];
         let lines = |other: &Write<'_, '_>| {
@@ -192,7 +192,7 @@ impl<'k, 'h> Row<'k, 'h> {
         gone.then(|| (text, lines(write)))
     }
 
-    /// Whether something explains that a value is gone by this moment.
+    /// Whether a write or delete can have replaced a value by `until`.
     fn is_replaced(&self, at: usize, until: u64) -> bool {
         let written = self.writes[at].operation.invoke;
         self.writes.iter().any(|other| {
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_replaces_what_it_has_read_and_nothing_else() {
+    fn a_write_replaces_only_the_values_that_it_read() {
         let records = [
             write("a", None, 10),
             write("b", None, 20),
@@ -291,7 +291,7 @@ mod tests {
             "value x is present",
             &[4],
         );
-        // Also what had been replaced by what was read.
+        // A write also replaces the past of the values that it read.
         let more = [shows(&["c"], "e2", 50), write("d", Some("e2"), 60)];
         let records = [&records[..], &more].concat();
         assert_eq!(ends(&records, &["b", "d"]), Verdict::Ok);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_by_who_had_read_it_stays_away() {
+    fn value_deleted_by_its_reader_does_not_return() {
         let records = [write("a", None, 10), shows(&["a"], "e1", 30)];
         let with = |last: Record| [&records[..], &[last]].concat();
         assert_eq!(ends(&with(discard(Some("e1"), 40)), &[]), Verdict::Ok);
@@ -316,7 +316,7 @@ mod tests {
         let open = with(discard(Some("e1"), 40).info());
         assert_eq!(ends(&open, &["a"]), Verdict::Ok);
         assert_eq!(ends(&open, &[]), Verdict::Ok);
-        // One that names no read takes away what it meets, and that is not known.
+        // A delete without an etag removes an unknown set of values.
         assert_eq!(ends(&with(discard(None, 40)), &[]), Verdict::Ok);
         assert_eq!(ends(&with(discard(None, 40)), &["a"]), Verdict::Ok);
         let before = [discard(None, 1), write("a", None, 10)];
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_and_strong_reads_go_on_from_what_they_have_seen() {
+    fn session_and_strong_reads_are_monotonic() {
         let level = |record: Record, level, session: Option<&str>| Record {
             level: Some(level),
             session: session.map(Into::into),

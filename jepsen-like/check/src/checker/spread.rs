@@ -14,12 +14,12 @@ use crate::history::{Change, Datum, Held, History, Op, Record, Status};
 /// A history without operations on several keys.
 pub(super) struct Spread {
     pub(super) history: History,
-    /// The line that each record stands for.
+    /// The original line of each record.
     pub(super) origin: Vec<usize>,
 }
 
 impl Spread {
-    /// The history spread; `None` if there is nothing to spread.
+    /// Splits the history's multi-key operations; `None` if it has none.
     pub(super) fn of(history: &History) -> Option<Self> {
         if !history.records.iter().any(|record| record.op.is_several()) {
             return None;
@@ -60,7 +60,7 @@ impl Spread {
         self.origin.push(line);
     }
 
-    /// Decides a property of single keys; the lines of a violation are those of `history`.
+    /// Runs a single-key checker on the split history. The lines of a violation refer to `history`.
     pub(super) fn judge(history: &History, check: impl FnOnce(&History) -> Verdict) -> Verdict {
         let Some(spread) = Self::of(history) else {
             return check(history);
@@ -81,7 +81,7 @@ impl Spread {
     }
 }
 
-/// Every row that clients read or wrote by itself, or wrote together with others, and what it holds.
+/// The type of every row that clients read or wrote individually, or wrote atomically.
 fn kinds(history: &History) -> BTreeMap<&str, Kind> {
     let mut kinds = BTreeMap::new();
     for record in &history.records {
@@ -104,7 +104,7 @@ fn kinds(history: &History) -> BTreeMap<&str, Kind> {
     kinds
 }
 
-/// What a row holds to which this is done.
+/// The type of row that a change applies to.
 fn kind(change: &Change) -> Kind {
     match change {
         Change::Put(_) | Change::Delete => Kind::Register,
@@ -134,7 +134,7 @@ fn unlisted<'h>(
         })
 }
 
-/// What an atomic write does to one row, as a write of its own.
+/// One row's change in an atomic write, as a separate write.
 fn write(atomic: &Record, row: &str, change: &Change) -> Record {
     let text = |text: &String| Some(Datum::Text(text.clone()));
     let (op, value) = match change {
@@ -152,7 +152,7 @@ fn write(atomic: &Record, row: &str, change: &Change) -> Record {
     }
 }
 
-/// The read of one row that a read of several contains. Where nobody knows what the row holds, it is a register.
+/// Extracts the read of one row from a multi-key read. A row of unknown type is treated as a register.
 fn read(several: &Record, key: &str, kind: Option<Kind>, held: &Held) -> Record {
     let text = held.value.as_deref();
     let (op, value) = match kind {
@@ -174,7 +174,7 @@ fn read(several: &Record, key: &str, kind: Option<Kind>, held: &Held) -> Record 
     }
 }
 
-/// The read of one register that a read of several contains.
+/// Extracts the read of one register from a multi-key read.
 fn get(several: &Record, key: &str, held: &Held) -> Record {
     let value = held.value.clone().map(Datum::Text);
     Record {

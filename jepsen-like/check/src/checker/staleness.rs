@@ -25,7 +25,7 @@ pub const NAME: &str = "staleness";
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// What is wrong with one read: the explanation and the lines of what it lacks.
+/// A violation in one read: the explanation and the lines of the missing writes.
 type StaleRead = (String, Vec<usize>);
 
 /// Decides the property.
@@ -53,7 +53,7 @@ struct BoundedRead<'h> {
     line: usize,
     record: &'h Record,
     staleness_ms: u64,
-    /// Whatever was acknowledged before this moment must show.
+    /// The read must include every write that was acknowledged before this time.
     horizon: u64,
     until: u64,
 }
@@ -104,8 +104,8 @@ fn bounded_reads<'h>(
             let Some(staleness_ms) = receipt.staleness_ms else {
                 continue;
             };
-            // A strong answer to a weaker question is not stale as its order has it; eventual writes that it could
-            // not know are concurrent to it.
+            // A read that was served at level `strong` is never stale in the strong order. Eventual writes that it
+            // missed are concurrent with it.
             if receipt.level()? == Some(Level::Strong) {
                 continue;
             }
@@ -130,7 +130,7 @@ enum State<'h> {
     Set(BTreeMap<&'h str, Element>),
 }
 
-/// Running totals by time: each entry holds for what happened up to its moment.
+/// Running totals by time. Each entry covers the events up to its time.
 struct RunningTotals<T>(Vec<(u64, T)>);
 
 impl<T: Clone> RunningTotals<T> {
@@ -143,7 +143,7 @@ impl<T: Clone> RunningTotals<T> {
         Self(steps)
     }
 
-    /// What happened before `moment`.
+    /// The total of the events before `moment`.
     fn before(&self, moment: u64) -> Option<&T> {
         let count = self.0.partition_point(|(at, _)| *at < moment);
         Some(&self.0[count.checked_sub(1)?].1)
@@ -211,15 +211,15 @@ impl<'h> Register<'h> {
 struct Counter {
     /// Bits acknowledged so far.
     bits: RunningTotals<u64>,
-    /// Sum of the strong increments acknowledged so far; `None` where one may take something off.
+    /// The sum of the strong increments acknowledged so far; `None` if an increment may be negative.
     strong: Option<RunningTotals<i64>>,
-    /// Position, completion and increment of the acknowledged ones.
+    /// The position, completion time and amount of each acknowledged increment.
     acknowledged: Vec<(usize, u64, Increment)>,
 }
 
 impl Counter {
     /// # Errors
-    /// Says which increment cannot be told apart in a total.
+    /// When an increment cannot be identified in a total.
     fn of(key: &KeyIndex<'_>) -> Result<Self, String> {
         let decoded = increments(key.key, &key.operations)?;
         let falls =
@@ -274,7 +274,8 @@ impl Counter {
 
 /// One element of a set.
 struct Element {
-    /// By completion: of the acknowledged adds so far the one invoked last, which the fewest removals can follow.
+    /// By completion time, the acknowledged add with the latest invocation so far. The fewest removals can follow that
+    /// add.
     adds: RunningTotals<(u64, usize)>,
     /// By invocation: the last completion of the removals that took effect or may have.
     removals: RunningTotals<u64>,
@@ -324,7 +325,7 @@ fn set_lacks(elements: &BTreeMap<&str, Element>, read: &BoundedRead<'_>) -> Opti
 }
 
 impl Element {
-    /// Why the element, which a read did not show, should have been there.
+    /// Explains why a read that omitted the element should have returned it.
     fn missing(&self, name: &str, read: &BoundedRead<'_>) -> Option<StaleRead> {
         let (invoke, add) = *self.adds.before(read.horizon)?;
         let removed = self.removals.before(read.until.saturating_add(1));
@@ -347,7 +348,7 @@ mod tests {
         op(1, what, level, 9 * MS, 10 * MS)
     }
 
-    /// A read at 100 ms whose receipt says this.
+    /// A read at 100 ms whose receipt reports this staleness.
     fn read(what: Op, staleness_ms: u64) -> Record {
         Record {
             receipt: Some(json!({"level": "eventual", "staleness_ms": staleness_ms})),
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn registers_show_what_was_acknowledged_before_the_bound() {
+    fn registers_include_writes_acknowledged_before_the_bound() {
         let put = write(Op::Put, Strong).text("b").etag("2");
         let old = op(3, Op::Put, Eventual, 1, 2).text("a").etag("1");
         let behind = |ms| read(Op::Get, ms).text("a").etag("1");
@@ -377,14 +378,14 @@ mod tests {
             &[1, 2],
         );
         stale(&both(behind(0)), "at most 0 ms stale", &[1, 2]);
-        // Exactly as old as stated, or older than the run, is no lie.
+        // The bound may equal the write's age, or exceed the length of the run.
         for ms in [90, 91, 100, 101, u64::MAX] {
             fits(&both(behind(ms)));
         }
         fits(&both(read(Op::Get, 0).text("b").etag("2")));
         fits(&both(read(Op::Get, 0).text("b")));
         stale(&both(read(Op::Get, 0)), "shows nothing", &[1, 2]);
-        // A newer one is as good; one of unknown outcome or that failed is not needed.
+        // A newer version also satisfies the bound. Failed writes and writes with an unknown outcome are not required.
         let newer = op(4, Op::Put, Eventual, 20, 30).text("c").etag("3");
         fits(&[put.clone(), newer, read(Op::Get, 0).text("c").etag("3")]);
         fits(&[old.clone(), put.clone().info(), behind(0)]);
@@ -392,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn only_stated_bounds_of_weak_reads_are_judged() {
+    fn only_weak_reads_with_a_stated_bound_are_checked() {
         let put = write(Op::Put, Eventual).text("b").etag("2");
         let with = |receipt| Record {
             receipt,
@@ -403,7 +404,7 @@ mod tests {
         let mut strong = read(Op::Get, 0);
         strong.level = Some(Strong);
         fits(&[put.clone(), strong.clone()]);
-        // Nor is a read that was answered as strong ones are.
+        // A read that was served at level `strong` is also skipped.
         strong.level = Some(Eventual);
         strong.receipt = Some(json!({"level": "strong", "staleness_ms": 0}));
         fits(&[put.clone(), strong]);
@@ -415,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_found_may_be_a_delete() {
+    fn a_delete_can_explain_an_absent_value() {
         let put = write(Op::Put, Eventual).text("b").etag("2");
         let delete = op(3, Op::Delete, Eventual, 50 * MS, 51 * MS);
         let nothing = read(Op::Get, 0);
@@ -457,7 +458,7 @@ mod tests {
             "strong part 1 instead of at least 2",
             &[1, 3],
         );
-        // With something taken off, the sum says nothing.
+        // With a negative increment, the sum is not a lower bound.
         let mut off = shows(UNIT + 4, 50).to_vec();
         off.push(op(5, Op::Incr, Strong, 1, 2).int(-UNIT).info());
         fits(&off);
@@ -466,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_show_what_no_removal_can_have_taken() {
+    fn sets_include_elements_that_no_removal_observed() {
         let add = write(Op::Add, Eventual).text("e");
         let list = |ms, elements: &[&str]| read(Op::Members, ms).value(members(elements));
         let has = |ms, present| read(Op::Contains, ms).value(asked("e", present));
@@ -489,7 +490,7 @@ mod tests {
             "element e",
             &[0, 2],
         );
-        // A later add that no removal follows is needed again.
+        // A later add makes the element required again, unless a removal follows it.
         let again = op(4, Op::Add, Eventual, 60 * MS, 61 * MS).text("e");
         let three = [add, remove(50), again, has(30, false)];
         stale(&three, "element e", &[2, 3]);

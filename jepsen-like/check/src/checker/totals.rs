@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::index::{Increment, Operation, Outcome, split};
 
-/// Most different sums of increments of unknown outcome that are tried.
+/// The maximum number of distinct sums of increments with an unknown outcome.
 const MAX_SUMS: usize = 1 << 16;
 
-/// What a sum may have come to that surely has `acked` in it and perhaps some of `open`; `None` for too many.
+/// The possible sums of `acked` and any subset of `open`; `None` if there are too many.
 pub(super) fn sums(acked: i64, open: impl Iterator<Item = i64>) -> Option<BTreeSet<i64>> {
     let mut sums = BTreeSet::from([acked]);
     for amount in open {
@@ -49,11 +49,11 @@ impl Totals {
         totals
     }
 
-    /// Whether the increments explain `total` as a final one: every acknowledged increment once, any of those of
-    /// unknown outcome at most once. If not, says why.
+    /// Checks that `total` is a possible final total: it counts each acknowledged increment once, and each increment
+    /// with an unknown outcome at most once. Otherwise returns an explanation.
     ///
     /// # Errors
-    /// Says so if too many sums are possible.
+    /// When too many sums are possible.
     pub(super) fn explain(&self, total: i64) -> Result<Option<String>, String> {
         let (strong, mask) = split(total);
         let lost = self.acked & !mask;

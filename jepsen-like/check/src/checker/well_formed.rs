@@ -87,8 +87,8 @@ fn lists_what_it_covers(scan: &Record, value: Option<&Datum>) -> bool {
     rows.keys().all(|key| scan.tells_of(key))
 }
 
-/// A process with two operations at once. Operations of one process that touch count as at once: judged as
-/// concurrent, they would make every checker blind to their order.
+/// Finds a process with two overlapping operations. Operations that only touch also count, because the checkers would
+/// treat them as concurrent and ignore their order.
 fn overlap(history: &History) -> Option<String> {
     let mut order: Vec<usize> = (0..history.records.len()).collect();
     order.retain(|&line| history.records[line].op.is_client());

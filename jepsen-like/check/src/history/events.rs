@@ -5,51 +5,50 @@ use serde_json::{Map, Value};
 
 use super::{Datum, Op, Record, Status};
 
-/// Number of the process under which engines record what no client did. No client has it.
+/// The process number of events that engines record. No client uses it.
 pub const EVENT_PROCESS: u64 = 2_000_000;
 
-/// Where in a fault a [`FaultEvent`] stands.
+/// The phase of a fault that a [`FaultEvent`] belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// The fault begins with it.
+    /// The fault begins.
     Begin,
-    /// It goes on.
+    /// The fault continues.
     Act,
-    /// It ends.
+    /// The fault ends.
     End,
 }
 
-/// The structured `value` of a nemesis line: what was done, and how the whole cluster stands from then on, until the
-/// next such line.
+/// The structured `value` of a nemesis line: the action, and the state of the whole cluster until the next such line.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct FaultEvent {
     /// The kind of fault, as on the command line.
     pub nemesis: String,
-    /// Where in the fault this is.
+    /// The phase of the fault.
     pub phase: Phase,
-    /// What was done, for people.
+    /// A human-readable description of the action.
     #[serde(default)]
     pub action: Option<String>,
-    /// Regions that hear no other region while all their nodes run undisturbed (no pause, no disk or clock fault,
-    /// nothing lost). `None`: not told, so nothing is judged.
+    /// Regions that are cut off from all other regions, but whose nodes are healthy (no pause, no disk or clock fault,
+    /// no data loss). `None` if unknown, which disables the check.
     #[serde(default)]
     pub isolated: Option<Vec<String>>,
-    /// Whether a majority of the regions hear each other both ways, undelayed, with all their nodes undisturbed.
-    /// `None`: not told, so nothing is judged.
+    /// Whether a majority of regions is connected in both directions, without added delay and with healthy nodes.
+    /// `None` if unknown, which disables the check.
     #[serde(default)]
     pub majority: Option<bool>,
-    /// The regions of that majority. Empty: not told which; then the regions that are not isolated are judged as one.
+    /// The regions of that majority. If this is empty, all non-isolated regions are checked as one group.
     #[serde(default)]
     pub connected: Vec<String>,
-    /// The regions that are neither isolated nor of that majority: they are promised nothing but the truth.
+    /// The regions that are neither isolated nor in the majority. They must be correct, but need not be available.
     #[serde(default)]
     pub impaired: Vec<String>,
 }
 
 impl FaultEvent {
-    /// The line of it: what it says may not hold yet from `from_ns` on, and holds from `until_ns` on. Both engines
-    /// write one moment for both: before a fault strikes, after one has ended.
+    /// Builds the history line. The state is in transition from `from_ns`, and holds from `until_ns`. Both engines pass
+    /// the same time for both: just before a fault is injected, or just after it ends.
     #[must_use]
     pub fn record(&self, from_ns: u64, until_ns: u64) -> Record {
         let names = |regions: &[String]| regions.iter().cloned().map(Value::from).collect();
@@ -84,10 +83,10 @@ impl FaultEvent {
         }
     }
 
-    /// The event of a line; `None` where it is no nemesis line or one in words.
+    /// Parses the event of a line; `None` if it is not a structured nemesis line.
     ///
     /// # Errors
-    /// Says what is wrong with a structured one.
+    /// When a structured event is malformed.
     pub fn of(record: &Record) -> Result<Option<Self>, String> {
         match &record.value {
             Some(Datum::Json(value)) if record.op == Op::Nemesis && value.is_object() => {
@@ -101,7 +100,7 @@ impl FaultEvent {
     }
 }
 
-/// The `value` of a usage line: what a node uses.
+/// The `value` of a usage line: the resource use of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct UsageEvent {
     /// Resident memory, bytes.
@@ -114,7 +113,7 @@ pub struct UsageEvent {
 }
 
 impl UsageEvent {
-    /// The line of it: measured at `at_ns` at `node`.
+    /// Builds the history line for a sample of `node` at `at_ns`.
     #[must_use]
     pub fn record(&self, node: &str, at_ns: u64) -> Record {
         let mut value = Map::new();
@@ -130,10 +129,10 @@ impl UsageEvent {
         }
     }
 
-    /// The measurement of a line; `None` where it is no usage line, or one of a node that did not answer.
+    /// Parses the sample of a line; `None` if it is not a usage line, or the node did not respond.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// When the value is malformed.
     pub fn of(record: &Record) -> Result<Option<Self>, String> {
         match &record.value {
             _ if record.op != Op::Usage || record.status != Status::Ok => Ok(None),
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_no_event_and_a_broken_one_is_named() {
+    fn free_text_is_not_an_event_and_a_malformed_event_is_reported() {
         let with = |value| Record {
             value: Some(value),
             ..Record::event(1, Op::Nemesis, 1)

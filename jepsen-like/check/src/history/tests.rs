@@ -121,7 +121,7 @@ fn empty_fields_are_omitted_and_names_are_stable() {
 }
 
 #[test]
-fn a_bad_line_is_named() {
+fn parse_error_names_the_line() {
     let good = serde_json::to_string(&full()).unwrap();
     for bad in [
         "{\"run\":",
@@ -136,7 +136,7 @@ fn a_bad_line_is_named() {
 }
 
 #[test]
-fn reads_of_several_name_what_they_tell_of() {
+fn multi_key_reads_report_the_keys_that_they_cover() {
     let line = r#"{"run":"r","seed":1,"process":1,"op":"batch_get","key":"t/","value":{"t/a":{},"t/b":{"value":"v"}},
         "level":"session","invoke_ns":1,"status":"info"}"#;
     let batch: Record = serde_json::from_str(line).unwrap();

@@ -7,16 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::{Action, Clock, Data, Disk, Layout, Nemesis, NodeIndex, Program, Wire, between};
 use crate::random::Random;
 
-/// Wall clocks jump by at most this: two that do so in opposite directions are within what the product accepts.
+/// The largest wall clock jump. Two clocks that jump in opposite directions stay within the skew that Hansa accepts.
 const JUMP_MS_MAX: u64 = 240;
 /// Shortest and longest time that a fault lasts, milliseconds.
 const LASTS_MS: (u64, u64) = (1_500, 5_000);
 /// Shortest and longest time between two faults of a kind, milliseconds.
 const PAUSE_MS: (u64, u64) = (800, 3_000);
-/// Shortest and longest tail of a disk that is lost, milliseconds: less than the sequence file lags, and much more.
+/// The shortest and longest lost tail of a disk, in milliseconds: less than the lag of the sequence file, and much
+/// more.
 const TAIL_MS: (u64, u64) = (20, 1_000);
 
-/// So long after a start all other nodes have heard the node vote, where no fault is in the way.
+/// The time after startup by which all other nodes know that a node votes, unless a fault interferes.
 const VOTE_HEARD: Duration = Duration::from_millis(800);
 
 /// An action and when it is due.
@@ -24,15 +25,15 @@ const VOTE_HEARD: Duration = Duration::from_millis(800);
 pub struct Planned {
     /// Time since the load began.
     pub at: Duration,
-    /// What to do.
+    /// The action.
     pub action: Action,
     /// Which kind of fault it belongs to.
     pub of: Nemesis,
-    /// Whether a fault begins with it (`true`), goes on or ends.
+    /// Whether this action begins a fault.
     pub begins: bool,
 }
 
-/// What is done to a cluster during a run. At its end nothing is healed yet: the engine heals everything.
+/// The fault actions of a run. Faults may still be active at its end, and the engine then heals them.
 #[derive(Clone, Debug)]
 pub struct Plan {
     layout: Layout,
@@ -43,10 +44,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan for so long a load, in which each kind of fault strikes again and again, independently of the others.
+    /// Plans a load that lasts for `until`. Each kind of fault is injected repeatedly, independently of the others.
     ///
-    /// Destroying kinds all strike one and the same node, each once. An old copy is made before any other fault: a cluster is promised to
-    /// survive it only where the nodes that answer know of a later start.
+    /// Each kind that destroys data is injected once, and all of them hit the same node. An old copy is made before any other fault,
+    /// because a cluster is guaranteed to survive it only if the responding nodes know of a later startup.
     #[must_use]
     pub fn new(layout: Layout, kinds: &[Nemesis], until: Duration, random: &mut Random) -> Plan {
         let mut plan = Plan {
@@ -65,7 +66,7 @@ impl Plan {
         plan
     }
 
-    /// A plan that is written down: what is due when, in order, and nothing else.
+    /// A fixed plan that consists of exactly these actions, in order.
     #[must_use]
     pub fn staged(layout: Layout, planned: Vec<Planned>) -> Plan {
         let kinds = planned.iter().map(|it| it.of);
@@ -79,8 +80,7 @@ impl Plan {
         }
     }
 
-    /// Kinds that were asked for and do nothing in this plan although they could: the layout has too few nodes, or
-    /// the load is too short.
+    /// The requested kinds that this plan never injects, because the layout has too few nodes or the load is too short.
     pub fn idle(&self) -> impl Iterator<Item = Nemesis> {
         let able = |kind: &&Nemesis| **kind != Nemesis::Calm;
         let idle = |kind: &Nemesis| self.planned.iter().all(|planned| planned.of != *kind);
@@ -102,7 +102,7 @@ impl Plan {
         loop {
             let left = self.until.saturating_sub(at);
             let lasts = between(random, LASTS_MS.0, LASTS_MS.1).min(left / 2);
-            // What is too short to matter, unless nothing else fits.
+            // Skip a fault that is too short to matter, unless the load has no room for a longer fault.
             if lasts < Duration::from_millis(LASTS_MS.0).min(self.until / 4) {
                 return;
             }
@@ -144,13 +144,13 @@ impl Strike<'_> {
         self.at += by;
     }
 
-    /// Both directions between two nodes.
+    /// Sets both directions between two nodes.
     fn both(&mut self, a: NodeIndex, b: NodeIndex, wire: Wire) {
         self.act(Action::Wire(a, b, wire));
         self.act(Action::Wire(b, a, wire));
     }
 
-    /// Cuts every pair of nodes of which `apart` says so, for a while. It is asked with the greater one first.
+    /// Temporarily disconnects each pair of nodes for which `apart` is true. The greater index is its first argument.
     fn cut(&mut self, lasts: Duration, apart: impl Fn(NodeIndex, NodeIndex) -> bool) {
         let nodes = self.plan.layout.nodes();
         let pairs: Vec<_> = (0..nodes)
@@ -166,7 +166,7 @@ impl Strike<'_> {
         }
     }
 
-    /// Every direction between regions does this for a while.
+    /// Temporarily applies a fault to every link between regions.
     fn weather(&mut self, lasts: Duration, wire: Wire) {
         let layout = self.plan.layout;
         let nodes = layout.nodes();
@@ -188,7 +188,7 @@ impl Strike<'_> {
         let other = (node + 1 + random.below(nodes.max(2) - 1) as usize) % nodes as usize;
         match self.kind {
             Nemesis::Calm => {}
-            // An old disk of the victim must not be that of a node that has left since.
+            // The victim must stay in the cluster, because its old disk may be restored.
             Nemesis::Topology if node == self.plan.victim => self.operate(lasts, other, random),
             Nemesis::Topology => self.operate(lasts, node, random),
             Nemesis::FullPartition => {
@@ -290,7 +290,7 @@ impl Strike<'_> {
                 let jump = random.between(0, 2 * JUMP_MS_MAX) as i64 - JUMP_MS_MAX as i64;
                 self.clock(lasts, node, Clock::Offset(jump));
             }
-            // At most so much is gained or lost as a jump may be.
+            // The total drift must not exceed the largest jump.
             Nemesis::ClockDrift => {
                 let rate = if random.chance(500) { 1040 } else { 960 };
                 self.clock(lasts, node, Clock::Rate(rate));
@@ -306,7 +306,7 @@ impl Strike<'_> {
                 self.disk(lasts, node, slow);
             }
             Nemesis::DiskFull => self.disk(lasts, node, Disk::Full),
-            // A node that met a failed sync takes nothing more until it is started again.
+            // After a failed sync, a node rejects writes until it restarts.
             Nemesis::FailedSync => {
                 let fails = [Disk::FailSyncs, Disk::FailSync];
                 self.disk(lasts, node, fails[random.below(2) as usize]);
@@ -316,11 +316,11 @@ impl Strike<'_> {
         }
     }
 
-    /// All nodes but the last, one after the other, to the next version and back: when the last one follows there is no way back.
+    /// Upgrades all nodes but the last, one by one, and downgrades them again. Upgrading the last node would prevent a downgrade.
     fn upgrade(&mut self) {
         let away = Duration::from_millis(200);
         let nodes = self.plan.layout.nodes() - 1;
-        // All of it within the load: what is asked for afterwards rests on nodes that stay.
+        // Finish during the load, because the requests after it need nodes that stay up.
         let left = self.plan.until.saturating_sub(self.at);
         let pause = (left / (2 * nodes.max(1)) as u32).saturating_sub(away);
         for program in [Program::Next, Program::Current] {
@@ -352,7 +352,7 @@ impl Strike<'_> {
         self.away(lasts, Action::Kill(node), Some(data), node);
     }
 
-    /// A process ends, something may happen to its data, and it is back after a while.
+    /// Stops a process, optionally changes its data, and restarts it later.
     fn away(&mut self, lasts: Duration, end: Action, data: Option<Data>, node: NodeIndex) {
         self.act(end);
         if let Some(data) = data {
@@ -362,7 +362,7 @@ impl Strike<'_> {
         self.act(Action::Start(node));
     }
 
-    /// The run's victim loses something it had synced.
+    /// Destroys synced data on the run's victim.
     fn destroy(&mut self, lasts: Duration, random: &mut Random) {
         let node = self.plan.victim;
         match self.kind {
@@ -386,7 +386,7 @@ impl Strike<'_> {
     }
 }
 
-/// Which side each node is on; both have one.
+/// Assigns each node to one of two non-empty sides.
 fn halves(random: &mut Random, nodes: usize) -> Vec<bool> {
     let order = shuffled(random, nodes);
     let mut side = vec![false; nodes];

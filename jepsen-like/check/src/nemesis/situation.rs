@@ -6,22 +6,23 @@ use std::time::Duration;
 use super::{Action, Clock, Disk, Layout, Nemesis, NodeIndex, Planned, Wire, Wiring};
 use crate::history::events::{FaultEvent, Phase};
 
-/// What is promised to a region while the present faults last.
+/// The availability that a region must provide under the active faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Its nodes are up and whole, and it hears no other region, nor any other it: eventual operations must go on.
+    /// The region's nodes are healthy, and it is cut off from all other regions in both directions. It must serve
+    /// eventual operations.
     Isolated,
-    /// Its nodes are up and whole, and it is in a majority of regions of which all hear each other: strong operations
-    /// must go on, eventual ones too.
+    /// The region's nodes are healthy, and it belongs to a fully connected majority. It must serve strong and eventual
+    /// operations.
     Majority,
-    /// Something else is wrong: nothing is promised but the truth.
+    /// Another fault affects the region. It must be correct, but need not be available.
     Impaired,
 }
 
-/// How long a node that was started, or whose disk or clock is healthy again, may take to serve as before.
+/// The time that a node may take to recover after a restart, or after a disk or clock fault ends.
 pub const RECOVERS_WITHIN: Duration = Duration::from_secs(4);
 
-/// Why a node is not whole.
+/// The reason why a node is unhealthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Ended,
@@ -31,16 +32,16 @@ enum Cause {
     Disk,
 }
 
-/// The faults in force.
+/// The active faults.
 #[derive(Clone, Debug)]
 pub struct Situation {
     layout: Layout,
     wires: Wiring,
-    /// What ails nodes, each cause by itself: one may end while another lasts.
+    /// The active faults of each node. They are tracked separately, because one may end while another continues.
     ailing: BTreeMap<NodeIndex, BTreeSet<Cause>>,
-    /// When nodes were started or their disks mended: they are not whole at once.
+    /// The time at which each node restarted or its disk was repaired. Recovery is not immediate.
     mended: BTreeMap<NodeIndex, Duration>,
-    /// Nodes of which a disk may have lost something: they serve what they can prove, for the rest of the run.
+    /// Nodes whose disk may have lost data. They need not be available for the rest of the run.
     spoilt: BTreeSet<NodeIndex>,
 }
 
@@ -57,7 +58,7 @@ impl Situation {
         }
     }
 
-    /// Takes in an action that is carried out at this time of the run.
+    /// Records an action that is executed at time `at` of the run.
     pub fn apply(&mut self, action: &Action, at: Duration) {
         self.mended.retain(|_, since| *since + RECOVERS_WITHIN > at);
         match *action {
@@ -66,7 +67,7 @@ impl Situation {
             }
             Action::HealWires => self.wires = Wiring::default(),
             Action::Start(node) => {
-                // A process that was paused and ended is not paused any more.
+                // Ending a process also ends its pause.
                 self.ends(node, Cause::Paused);
                 self.ends(node, Cause::Ended);
                 self.mended.insert(node, at);
@@ -77,7 +78,7 @@ impl Situation {
             }
             Action::Resume(node) => self.ends(node, Cause::Paused),
             Action::Processor(node, 100) => self.ends(node, Cause::Slow),
-            // What it stamped while it was ahead has to be behind it first.
+            // Real time must first pass the timestamps that the node issued while its clock was ahead.
             Action::Clock(node, Clock::True) => {
                 self.ends(node, Cause::Clock);
                 self.mended.insert(node, at);
@@ -91,7 +92,7 @@ impl Situation {
                 self.spoilt.insert(node);
             }
             Action::AwaitVote(_) | Action::Data(..) | Action::Program(..) | Action::RenewCerts => {}
-            // Who is a majority, and who serves at all, is not known here any more.
+            // After a topology change, the majority and the serving nodes are unknown here.
             Action::Topology(..) => self.spoilt.extend(0..self.layout.nodes()),
             Action::Clone(node) => {
                 self.spoilt.insert(node);
@@ -112,14 +113,14 @@ impl Situation {
         }
     }
 
-    /// Forgets everything but what disks lost.
+    /// Clears all faults except data loss.
     pub fn heal(&mut self) {
         self.wires = Wiring::default();
         self.ailing.clear();
         self.mended.clear();
     }
 
-    /// What each region is promised now.
+    /// The availability that each region must provide now.
     #[must_use]
     pub fn standings(&self) -> Vec<Standing> {
         let regions = 0..self.layout.regions;
@@ -150,8 +151,8 @@ impl Situation {
         regions.clone().map(standing).collect()
     }
 
-    /// The line of a history that says so; `names` are those of the regions. The whole cluster is told: what was
-    /// done last is only what it is called by.
+    /// Builds the history event for the current state; `names` are the region names. The event describes the whole
+    /// cluster, and the last action only labels it.
     #[must_use]
     pub fn event(&self, names: &[String], planned: Option<&Planned>, ended: bool) -> FaultEvent {
         let standings = self.standings();
@@ -177,7 +178,7 @@ impl Situation {
         }
     }
 
-    /// Whether nothing is wrong with a region's nodes and with what is between them.
+    /// Whether a region's nodes and the links between them are healthy.
     fn is_whole(&self, region: usize) -> bool {
         let well = |node: NodeIndex| {
             let ails = self.ailing.contains_key(&node) || self.mended.contains_key(&node);
@@ -190,7 +191,7 @@ impl Situation {
         !inside && nodes.all(well)
     }
 
-    /// What every direction between two regions does; `None` when they differ.
+    /// The common state of all links between two regions; `None` if they differ.
     fn wire(&self, a: usize, b: usize) -> Option<Wire> {
         let (layout, wires) = (self.layout, &self.wires);
         let one_way = |a: usize, b: usize| {
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_that_hears_nobody_is_isolated_and_the_others_are_a_majority() {
+    fn a_disconnected_region_is_isolated_and_the_others_are_a_majority() {
         use Standing::{Isolated, Majority};
         assert_eq!(after(&[]), [Majority; 3]);
         assert_eq!(after(&isolate(1)), [Majority, Isolated, Majority]);
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cause_may_end_while_another_lasts_and_a_start_takes_its_time() {
+    fn node_faults_end_independently_and_recovery_takes_time() {
         use Standing::{Impaired, Majority};
         let both = [
             Action::Kill(0),
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn one_direction_or_one_dead_node_is_neither() {
+    fn one_way_partition_or_dead_node_impairs_a_region() {
         use Standing::{Impaired, Majority};
         let one_way = Action::Wire(0, 1, Wire::Blackhole);
         assert_eq!(

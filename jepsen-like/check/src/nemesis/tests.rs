@@ -15,7 +15,7 @@ fn plan(kinds: &[Nemesis], seed: u64) -> Vec<Planned> {
 }
 
 #[test]
-fn every_kind_strikes_and_ends_in_time() {
+fn every_kind_of_fault_is_injected_and_ends_in_time() {
     for kind in Nemesis::value_variants() {
         let planned = plan(&[*kind], 3);
         let strikes = *kind != Nemesis::Calm;
@@ -34,7 +34,7 @@ fn the_same_seed_makes_the_same_plan() {
 }
 
 #[test]
-fn what_is_cut_is_opened_again() {
+fn every_cut_link_is_healed() {
     let kinds = [
         Nemesis::FullPartition,
         Nemesis::BridgePartition,
@@ -55,7 +55,7 @@ fn what_is_cut_is_opened_again() {
 }
 
 #[test]
-fn only_one_node_loses_what_it_had_synced() {
+fn only_one_node_loses_synced_data() {
     let kinds: Vec<Nemesis> = Nemesis::value_variants()
         .iter()
         .copied()
@@ -76,7 +76,7 @@ fn only_one_node_loses_what_it_had_synced() {
 }
 
 #[test]
-fn nothing_strikes_before_all_have_heard_of_the_start_behind_an_old_copy() {
+fn faults_wait_until_all_nodes_know_of_the_restart_after_an_old_copy() {
     for seed in 0..50 {
         let planned = plan(&[Nemesis::RollingRestart, Nemesis::OldCopy], seed);
         let awaits = |it: &Planned| matches!(it.action, Action::AwaitVote(_));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{NodeIndex, Wire};
 
-/// The wire of every direction; at first all are open.
+/// The state of every directed link. All links are open initially.
 #[derive(Clone, Debug)]
 pub struct Wiring<Node = NodeIndex>(BTreeMap<(Node, Node), Wire>);
 
@@ -15,13 +15,13 @@ impl<Node> Default for Wiring<Node> {
 }
 
 impl<Node: Copy + Ord> Wiring<Node> {
-    /// What one direction does.
+    /// The state of the link from `from` to `to`.
     #[must_use]
     pub fn get(&self, from: Node, to: Node) -> Wire {
         self.0.get(&(from, to)).copied().unwrap_or(Wire::Open)
     }
 
-    /// Changes what one direction does. Returns what it did before.
+    /// Sets the state of a directed link, and returns its previous state.
     pub fn set(&mut self, from: Node, to: Node, wire: Wire) -> Wire {
         let before = match wire {
             Wire::Open => self.0.remove(&(from, to)),

@@ -10,9 +10,9 @@ use super::{Act, ELEMENTS, Generator, Recipe, Workload};
 use crate::history::{Alteration, Change, Datum, Held, Level, Op, Record, Replacement, Status};
 use crate::random::Random;
 
-/// What is added to a quota at once, at most.
+/// The largest addition to a quota.
 const SUPPLY_MAX: u64 = 24;
-/// What is taken from one at once, at most. More is taken than added, so that clients run into its end.
+/// The largest withdrawal from a quota. Withdrawals exceed additions overall, so that clients exhaust the quota.
 const TAKEN_MAX: u64 = 12;
 /// The registers of a bundle, by their sort keys.
 pub const BUNDLED: [&str; 3] = ["a", "b", "c"];
@@ -36,7 +36,7 @@ impl Recipe {
         ]
     }
 
-    /// The weight of all of them.
+    /// The sum of these weights.
     pub(super) fn further(&self) -> u64 {
         self.weights().iter().map(|(_, weight)| weight).sum()
     }
@@ -52,7 +52,7 @@ impl Recipe {
         REGISTERS
     }
 
-    /// The keyspaces that it needs: the first, which are everywhere, and what it has operations on.
+    /// The keyspaces that the recipe needs: the basic keyspaces of every cluster, and those that its operations use.
     #[must_use]
     pub fn keyspaces(&self) -> Vec<Keyspace> {
         let used = self.weights().into_iter().filter(|(_, weight)| *weight > 0);
@@ -64,7 +64,7 @@ impl Recipe {
     }
 }
 
-/// The recipe of a workload of its own kind: nothing but that.
+/// The recipe of a workload that has only one kind of operation.
 pub(super) fn recipe(workload: Workload, mut none: Recipe) -> Recipe {
     match workload {
         Workload::Quota => none.quotas = 1,
@@ -77,7 +77,7 @@ pub(super) fn recipe(workload: Workload, mut none: Recipe) -> Recipe {
     none
 }
 
-/// The level at which an operation is asked for where this one was drawn: not every operation is offered at each.
+/// Maps a randomly drawn level to a level that the operation supports.
 pub(super) fn offered(op: Op, drawn: Level) -> Level {
     match (op, drawn) {
         (Op::Stock | Op::Atomic | Op::Page, Level::Strong) => Level::Session,
@@ -87,7 +87,7 @@ pub(super) fn offered(op: Op, drawn: Level) -> Level {
 }
 
 impl Generator {
-    /// What is done next to this key, or to a part of it.
+    /// Generates the next operation on this key or on a part of it.
     pub(super) fn on_further(
         &mut self,
         random: &mut Random,
@@ -111,7 +111,7 @@ impl Generator {
         (key, act)
     }
 
-    /// A field is a register, a counter or a set like any other; all have one name.
+    /// A field behaves like any other register, counter or set. All fields have the same name.
     fn on_map(
         &mut self,
         random: &mut Random,
@@ -134,7 +134,7 @@ impl Generator {
         (key, act)
     }
 
-    /// A strong read is of one register, a weaker one of all.
+    /// A strong read covers one register, and a weaker read covers all of them.
     fn on_bundle(&self, random: &mut Random, level: Level, key: &str) -> Act {
         let one = random.pick(&BUNDLED).copied().unwrap_or(BUNDLED[0]);
         if random.chance(450) {
@@ -157,7 +157,7 @@ impl Generator {
         (Op::Alter, Some(Datum::Alteration(asked)))
     }
 
-    /// Remembers what registers of a bundle hold, for the conditions of later writes.
+    /// Remembers the values of a bundle's registers, for the conditions of later writes.
     pub(super) fn remember_bundle(&mut self, record: &Record) {
         let Some(key) = record.key.as_ref().filter(|_| record.status == Status::Ok) else {
             return;
@@ -174,7 +174,7 @@ impl Generator {
         self.bundled.entry(key.clone()).or_default().extend(found);
     }
 
-    /// Two of three writes name a read, mostly the newest one. Whoever asks need not have read itself.
+    /// Two out of three writes are based on a read, usually the newest. Another client may have made that read.
     fn on_siblings(&self, random: &mut Random, key: &str) -> Act {
         let known = self.read.get(key).map_or(&[][..], Vec::as_slice);
         let named = match random.chance(700) {
@@ -193,7 +193,7 @@ impl Generator {
         }
     }
 
-    /// The rows under one partition key are only written together, and all in the same way, so that they always look alike.
+    /// The rows under one partition key are only written together and identically, so they must always be equal.
     fn on_together(&mut self, random: &mut Random, key: &str, holds: Option<ValueType>) -> Act {
         let change = match holds {
             _ if random.chance(450) => None,
@@ -215,7 +215,7 @@ impl Generator {
         (Op::Atomic, Some(Datum::Changes(changes.into())))
     }
 
-    /// Remembers the etag that a read of siblings told, for later writes.
+    /// Remembers the etag of a read of siblings, for later writes.
     pub(super) fn remember_read(&mut self, record: &Record) {
         if let (Op::Siblings, Some(key), Some(etag)) = (record.op, &record.key, &record.etag) {
             let known = self.read.entry(key.clone()).or_default();

@@ -13,7 +13,7 @@ pub const SETS: &str = "sets";
 pub const QUOTAS: &str = "quotas";
 /// The keyspace of siblings.
 pub const SIBLINGS: &str = "siblings";
-/// The keyspace of maps. The field that a key names stands behind its slash, as [`field`] reads it.
+/// The keyspace of maps. The part of a key after its slash names the field; see [`field`].
 pub const MAPS: &str = "maps";
 /// The keyspace of bundles.
 pub const BUNDLES: &str = "bundles";
@@ -23,7 +23,7 @@ pub const DISTINCTS: &str = "distincts";
 /// The name of a keyspace, the word for its type in a topology, and the type.
 pub type Keyspace = (&'static str, &'static str, ValueType);
 
-/// All of them. The simulator numbers them in this order.
+/// All keyspaces. The simulator numbers them in this order.
 pub const ALL: [Keyspace; 8] = [
     (REGISTERS, "register", ValueType::Register),
     (COUNTERS, "counter", ValueType::Counter),
@@ -35,10 +35,10 @@ pub const ALL: [Keyspace; 8] = [
     (DISTINCTS, "distinct", ValueType::Distinct),
 ];
 
-/// So many of them, registers, counters and sets, are in every cluster that the harness tests.
+/// The number of leading keyspaces (registers, counters and sets) that every test cluster has.
 pub const FIRST: usize = 3;
 
-/// The fields of a map, by what stands before their names.
+/// The field types of a map, by the prefix of their names.
 const FIELDS: [(&str, FieldType, ValueType); 3] = [
     ("r:", FieldType::Register, ValueType::Register),
     ("c:", FieldType::Counter, ValueType::Counter),
@@ -51,7 +51,7 @@ pub fn numbered(id: KeyspaceId) -> Option<Keyspace> {
     ALL.get(usize::from(id.0)).copied()
 }
 
-/// What a `KEYSPACE/KEY` holds, of a map its field; `None` for a key of another keyspace.
+/// The value type of a `KEYSPACE/KEY` or of its map field; `None` for an unknown keyspace.
 #[must_use]
 pub fn holds(key: &str) -> Option<ValueType> {
     let (space, name) = super::split_key(key);
@@ -73,7 +73,7 @@ pub fn field(sort: &str) -> Option<(FieldType, &str)> {
     fields.find_map(|(letter, field_type, _)| Some((*field_type, sort.strip_prefix(letter)?)))
 }
 
-/// What stands for a field in a key: the opposite of [`field`].
+/// Encodes a field as a sort key: the inverse of [`field`].
 #[must_use]
 pub fn field_key(field_type: FieldType, name: &str) -> Option<String> {
     let field = FIELDS.iter().find(|(_, known, _)| *known == field_type);

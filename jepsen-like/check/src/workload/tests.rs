@@ -110,7 +110,7 @@ fn scans_cover_rows_and_keyspaces_and_are_never_strong() {
 }
 
 #[test]
-fn batches_ask_for_several_keys_of_the_moment() {
+fn batches_read_several_current_keys() {
     for (workload, most) in [
         (Workload::ManyKeys, 6),
         (Workload::All, 2),
@@ -161,7 +161,7 @@ const NO_OPERATIONS: [&str; 7] = [
 ];
 
 #[test]
-fn every_verb_of_the_service_is_in_some_workload() {
+fn every_rpc_of_the_service_is_in_some_workload() {
     let proto = include_str!("../../../../proto/proto/hansa/v1/kv.proto");
     let service = proto.split("service Kv {").nth(1).unwrap();
     let service = service.split("\n}").next().unwrap();

@@ -5,7 +5,7 @@ use crate::history::{Datum, Op};
 
 const S: u64 = 1_000_000_000;
 
-/// From this second on these regions are cut off; `majority` is what the others are.
+/// A nemesis line that isolates these regions from this second on. `majority` lists the connected regions.
 fn stands(second: u64, isolated: &[&str], majority: Option<&[&str]>) -> Record {
     let names = |regions: &[&str]| regions.iter().map(|r| (*r).to_owned()).collect();
     let event = FaultEvent {
@@ -29,7 +29,7 @@ fn at(region: &str, level: Level, tenth: u64) -> Record {
     }
 }
 
-/// One of these every second from one second to another.
+/// One operation per second between `from` and `until`.
 fn every_second(region: &str, level: Level, from: u64, until: u64) -> Vec<Record> {
     (from..until)
         .map(|second| at(region, level, second * 10))
@@ -44,7 +44,7 @@ fn unknown(record: Record) -> Record {
     }
 }
 
-/// Cut off from second 10 to second 30, and these.
+/// A history of these records, with a partition from second 10 to second 30.
 fn while_cut(records: impl IntoIterator<Item = Record>) -> History {
     let ends = [
         stands(0, &[], Some(&[])),
@@ -56,7 +56,7 @@ fn while_cut(records: impl IntoIterator<Item = Record>) -> History {
 }
 
 #[test]
-fn without_structured_lines_there_is_nothing_to_judge() {
+fn history_without_structured_nemesis_lines_passes() {
     let words = Record {
         value: Some(Datum::Text("Isolate(eu)".into())),
         ..Record::event(9, Op::Nemesis, 10 * S)
@@ -116,7 +116,7 @@ fn an_isolated_region_serves_eventual_operations() {
         assert_violation(&verdict, "no fault affected region eu", &[1, 24]);
     }
     let fine = [
-        // In the grace, after the heal, of another level, with others to wait for.
+        // Allowed failures: in the grace period, after the heal, at another level, or while waiting for other regions.
         at("eu", Eventual, 105).failed(),
         at("eu", Eventual, 305).failed(),
         at("eu", Strong, 205).failed(),
@@ -125,7 +125,7 @@ fn an_isolated_region_serves_eventual_operations() {
             ack_regions: Some(1),
             ..unknown(at("eu", Eventual, 205))
         },
-        // The asker's own fault.
+        // The client caused this failure.
         Record {
             error: Some("INVALID".into()),
             ..at("eu", Eventual, 205).failed()
@@ -146,7 +146,7 @@ fn an_isolated_region_serves_eventual_operations() {
 }
 
 #[test]
-fn what_the_heal_finds_unanswered_was_open_too_long_only_after_a_while() {
+fn operation_pending_at_the_heal_is_a_violation_only_after_a_long_wait() {
     let open = |tenth, end: Option<u64>| Record {
         complete_ns: end.map(|tenth| tenth * S / 10),
         ..unknown(at("eu", Eventual, tenth))
@@ -164,14 +164,14 @@ fn strong_operations_are_served_where_the_majority_is() {
     let all = |records: &[Record]| while_cut(records.to_vec());
     let mut us = every_second("us", Strong, 1, 40);
     us.extend(every_second("ap", Strong, 1, 40));
-    // In the isolated region none is promised.
+    // The isolated region need not serve strong operations.
     us.extend(
         every_second("eu", Strong, 11, 30)
             .into_iter()
             .map(Build::failed),
     );
     assert_eq!(check(&all(&us)), Verdict::Ok);
-    // Nor does it count that the other region of the majority is served.
+    // Successes in the other region of the majority do not excuse the failures.
     let dead = |record: &Record| record.region.as_deref() == Some("us");
     let broken = |from: u64, until: u64| -> Vec<Record> {
         let hit = |r: &Record| dead(r) && (from * S..until * S).contains(&r.invoke_ns);
@@ -197,13 +197,13 @@ fn strong_operations_are_served_where_the_majority_is() {
         "{violation:?}"
     );
     assert_eq!(violation.operations.len(), SHOWN + 1);
-    // Where nobody asks, nobody is refused.
+    // Without requests, there is no gap.
     let quiet: Vec<Record> = us.iter().filter(|r| !dead(r)).cloned().collect();
     assert_eq!(check(&all(&quiet)), Verdict::Ok);
 }
 
 #[test]
-fn without_the_names_of_the_majority_all_that_are_not_isolated_are_one() {
+fn non_isolated_regions_are_checked_together_if_the_majority_is_unnamed() {
     let cut = |records: Vec<Record>| {
         let ends = [stands(0, &["eu"], Some(&[])), at("us", Eventual, 400)];
         history(ends.into_iter().chain(records))
@@ -232,9 +232,9 @@ fn without_the_names_of_the_majority_all_that_are_not_isolated_are_one() {
 }
 
 #[test]
-fn the_longest_gap_of_every_span_is_told() {
+fn the_longest_gap_of_every_span_is_reported() {
     let mut records = every_second("us", Strong, 11, 15);
-    // A refused condition is an answer; what fails begins a gap that an overlapping success does not reach back.
+    // A failed condition is an answer. A failure starts a gap, and an overlapping success does not shorten it.
     let refused = Record {
         op: Op::Cas,
         ..at("us", Strong, 160).refused()
@@ -262,7 +262,7 @@ fn the_longest_gap_of_every_span_is_told() {
 }
 
 #[test]
-fn what_only_the_token_makes_impossible_is_not_judged() {
+fn failures_caused_by_the_session_token_are_ignored() {
     let away = |reason: &str| {
         let failed = (11..28).map(|second| Record {
             error: Some(reason.into()),
@@ -275,9 +275,9 @@ fn what_only_the_token_makes_impossible_is_not_judged() {
 }
 
 #[test]
-fn where_nobody_asks_for_long_nothing_is_known() {
+fn long_idle_interval_is_not_a_gap() {
     let mut records = every_second("us", Strong, 11, 13);
-    // One failed, nobody asked for half a minute, and the next was served.
+    // One operation failed, none was sent for half a minute, and the next was served.
     records.extend([
         at("us", Strong, 135).failed(),
         at("us", Strong, 440),
@@ -290,7 +290,7 @@ fn where_nobody_asks_for_long_nothing_is_known() {
 }
 
 #[test]
-fn a_span_goes_on_over_an_action_that_does_not_change_it() {
+fn a_span_continues_across_an_unrelated_action() {
     let ends = [
         stands(10, &["eu"], Some(&["us", "ap"])),
         stands(18, &["eu"], Some(&["us", "ap"])),

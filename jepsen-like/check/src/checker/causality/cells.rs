@@ -12,12 +12,12 @@ use crate::history::{Datum, History, Op, Record, Status};
 /// For each session, the length of its log that an operation must have observed.
 pub(super) type Covered<'c> = &'c dyn Fn(usize) -> u32;
 
-/// What one operation says about one cell.
+/// The state of one cell according to one operation.
 #[derive(Clone, Debug)]
 pub(super) struct Observation<'h> {
     pub(super) cell: usize,
     state: State<'h>,
-    /// Time by which an operation that explains it was invoked.
+    /// An operation that explains the state must have been invoked by this time.
     until: u64,
 }
 
@@ -25,14 +25,14 @@ pub(super) struct Observation<'h> {
 enum State<'h> {
     /// A version of a register.
     Version(&'h str),
-    /// That nothing is there, under no version: never written, or deleted.
+    /// Absent, without a version: never written, or deleted.
     Absent,
     /// The register was deleted at this version or a later version, so only a value with a higher version can be read.
     Deleted(&'h str),
     /// Low mask and strong part of a counter.
     Total { mask: u64, strong: i64 },
-    /// Whether the element is there. Of one that was learned, `since` is the time from which a removal counts: one
-    /// that ended before cannot have taken the element away.
+    /// Whether the element is present. For a learned element, only a removal that ended at or after `since` can have
+    /// removed it.
     Element { present: bool, since: u64 },
     /// These adds of the element are removed (positions of operations, sorted).
     Removed { seen: Vec<usize> },
@@ -45,18 +45,18 @@ struct Learned<'h> {
     at: u32,
     line: usize,
     own: State<'h>,
-    /// Everything up to here in one state.
+    /// The join of all states up to this entry.
     sum: State<'h>,
 }
 
-/// What a session learned of one cell, by position in its log.
+/// The states of one cell that a session learned, by position in its log.
 #[derive(Debug, Default)]
 struct Log<'h> {
     writes: Vec<Learned<'h>>,
     reads: Vec<Learned<'h>>,
 }
 
-/// What is needed to judge one key.
+/// The data needed to check one key.
 struct Key<'h> {
     kind: Kind,
     operations: Vec<Operation<'h>>,
@@ -64,7 +64,7 @@ struct Key<'h> {
     increments: Vec<Option<Increment>>,
     /// Whether every strong increment that may have taken effect is at least zero.
     grows: bool,
-    /// Invocation and, where it is told, version of the deletes that took effect or may have.
+    /// The invocation time and, if known, the version of each delete that may have taken effect.
     deletes: Vec<(u64, Option<&'h str>)>,
     /// Adds and removals of each element of a set that may have taken effect.
     elements: BTreeMap<&'h str, Vec<usize>>,
@@ -89,7 +89,7 @@ impl<'h> Cells<'h> {
     /// Prepares the cells of all keys.
     ///
     /// # Errors
-    /// Says which increment cannot be told apart in a total.
+    /// When an increment cannot be identified in a total.
     pub(super) fn of(history: &'h History, index: &[KeyIndex<'h>]) -> Result<Self, String> {
         let mut cells = Self {
             history,
@@ -141,7 +141,7 @@ impl<'h> Cells<'h> {
         self.logs[cell].keys().copied()
     }
 
-    /// What a completed read, or the reading half of a compare-and-set, showed.
+    /// The states that a completed read or compare-and-set observed.
     pub(super) fn shown(&self, line: usize) -> Vec<Observation<'h>> {
         let record = self.record(line);
         let Some((number, key)) = self.key(record).filter(|_| is_known(record)) else {
@@ -195,8 +195,8 @@ impl<'h> Cells<'h> {
         })
     }
 
-    /// Lines of the writes that a completed operation observed, where the history tells which they were. Of several
-    /// attempts it is the first: it knew least.
+    /// The lines of the writes that a completed operation observed, if the history identifies them. For a retried
+    /// write, this is the first attempt, which had the fewest dependencies.
     pub(super) fn observed(&self, line: usize) -> Vec<usize> {
         let record = self.record(line);
         let Some((_, key)) = self.key(record).filter(|_| is_known(record)) else {
@@ -312,7 +312,7 @@ impl<'h> Cells<'h> {
         (!seen.is_empty()).then_some(State::Removed { seen })
     }
 
-    /// A removal that a final read shows undone: what is wrong, and the removal's line.
+    /// Finds a removal that a final read contradicts. Returns the explanation and the removal's line.
     pub(super) fn undone(&self, last: usize) -> Option<(String, usize)> {
         let record = self.record(last);
         let (number, key) = self.key(record)?;
@@ -359,7 +359,7 @@ impl<'h> Cells<'h> {
         add.map_or(0, |at| key.operations[at].invoke)
     }
 
-    /// What an acknowledged write put into its cell.
+    /// The state that an acknowledged write stored in its cell.
     fn put(&self, line: usize) -> Option<Observation<'h>> {
         let record = self.record(line);
         let (number, key) = self.key(record)?;
@@ -390,8 +390,8 @@ impl<'h> Cells<'h> {
         })
     }
 
-    /// What `shown` lacks of the writes (or reads) that `session` learned at positions `range` of its log, and the
-    /// line that proves that it was there.
+    /// Finds a write (or read) at positions `range` of `session`'s log that `shown` does not reflect. Returns the
+    /// explanation and the line that proves it.
     pub(super) fn missing(
         &self,
         shown: &Observation<'h>,
@@ -408,7 +408,7 @@ impl<'h> Cells<'h> {
         let key = &self.keys[key];
         let whole = key.lacks(element, shown, &all.sum);
         if whole.is_none() && !matches!(shown.state, State::Element { .. }) {
-            // What lacks nothing of a whole log lacks nothing of its parts. (Elements do not add up.)
+            // A state that covers the whole log also covers each part. (This does not hold for set elements.)
             return None;
         }
         let single = log[first..end].iter().find_map(|learned| {
@@ -429,7 +429,7 @@ impl<'h> State<'h> {
         }
     }
 
-    /// Both together. Strong increments of writes add up; strong totals of reads are bounds.
+    /// Joins two states. The strong increments of writes are summed, and the strong totals of reads are lower bounds.
     fn join(&self, other: &Self, add: bool) -> Self {
         match (self, other) {
             (Self::Version(a) | Self::Deleted(a), Self::Version(b)) if a >= b => self.clone(),
@@ -480,7 +480,7 @@ impl<'h> Key<'h> {
         })
     }
 
-    /// What a read showed of a register; `None` if the history does not tell.
+    /// The register state that a read returned; `None` if the history does not identify it.
     fn register_read(&self, record: &'h Record) -> Option<State<'h>> {
         let nothing = record.op == Op::Get && record.value.is_none();
         let version = self.writers.version_read(record).map(State::Version);
@@ -515,7 +515,7 @@ impl<'h> Key<'h> {
             && self.deletes.iter().all(|it| it.1 != Some(version))
     }
 
-    /// What `shown` lacks of `known`.
+    /// Explains which part of `known` is missing from `shown`.
     fn lacks(&self, element: &str, shown: &Observation<'h>, known: &State<'h>) -> Option<String> {
         match (&shown.state, known) {
             (State::Version(shown), State::Version(known)) if shown < known => {

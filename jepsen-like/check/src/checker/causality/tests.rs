@@ -38,7 +38,7 @@ fn verdicts(history: &History) -> [Verdict; 4] {
     ]
 }
 
-/// Exactly the guarantee `which` is broken, by `lines`.
+/// Asserts that only the guarantee `which` is violated, and that `lines` prove it.
 #[track_caller]
 fn broken(records: &[Record], which: usize, part: &str, lines: &[usize]) {
     for (at, verdict) in verdicts(&history(records.to_vec())).iter().enumerate() {
@@ -80,14 +80,14 @@ fn read_your_writes_of_registers() {
         get("s", "t/x", "a", 10, 20),
         nothing("o", "t/x", 30),
     ]);
-    // Somebody else's later write is as good, and a write of unknown outcome promises nothing.
+    // A later write by another session also satisfies the read. A write with an unknown outcome guarantees nothing.
     kept(&[
         write.clone(),
         put("o", "t/x", "b", 15),
         get("s", "t/x", "b", 15, 20),
     ]);
     kept(&[write.clone().info(), nothing("s", "t/x", 20)]);
-    // Nothing found may be a delete, unless its version says which.
+    // A delete may explain an absent value, unless the version rules it out.
     let delete = op(3, Op::Delete, Eventual, 12, 13).key("t/x").etag("012");
     kept(&[write.clone(), delete.clone(), nothing("s", "t/x", 20)]);
     kept(&[
@@ -136,7 +136,7 @@ fn monotonic_reads_across_nodes() {
         "version 010 is below version 020, which the session itself read before",
         &[2, 3],
     );
-    // Reads in flight together are not ordered.
+    // Concurrent reads are not ordered.
     let mut together = get("s", "t/x", "a", 10, 25);
     together.complete_ns = Some(50);
     kept(&[a, b, first, together]);
@@ -198,7 +198,7 @@ fn writes_follow_reads_through_other_sessions() {
     kept(&long);
     long.push(nothing("r", "t/x", 70));
     broken(&long, 3, "below version 010", &[1, 6]);
-    // A write of unknown outcome passes on what its session knew, once it is seen.
+    // Once it is read, a write with an unknown outcome passes on its session's dependencies.
     long[2] = long[2].clone().info();
     broken(&long, 3, "below version 010", &[1, 6]);
     let low = [
@@ -335,9 +335,9 @@ fn set_elements_go_missing_only_by_a_removal() {
     kept(&[add("s", 1), list(&["e"], 10), has(true, 20)]);
 }
 
-/// Sessions on one plain store, so everything holds; reads that go back are caught.
+/// Sessions on a single store satisfy every guarantee, so only the injected stale reads are violations.
 #[test]
-fn random_sessions_pass_and_reads_that_go_back_do_not() {
+fn random_sessions_pass_and_stale_reads_fail() {
     let mut rng = Rng(3);
     let mut caught = 0;
     for round in 0..200 {
@@ -357,7 +357,7 @@ fn random_sessions_pass_and_reads_that_go_back_do_not() {
             });
         }
         kept(&records);
-        // The last read of something that its session had written or read now shows nothing.
+        // Make the last read of a value that its session had written or read return nothing.
         let stale = records.iter().enumerate().rfind(|(at, read)| {
             let before = records[..*at].iter();
             let mut own = before.filter(|r| r.session == read.session && r.key == read.key);
@@ -374,7 +374,7 @@ fn random_sessions_pass_and_reads_that_go_back_do_not() {
 }
 
 #[test]
-fn a_removal_takes_away_every_add_that_its_session_knew() {
+fn a_removal_cancels_every_add_that_its_session_knew() {
     let on = |session: &str, what, at| {
         let (number, element) = (if session == "a" { 1 } else { 2 }, "e");
         op(number, what, Session, at, at + 1)
@@ -395,14 +395,14 @@ fn a_removal_takes_away_every_add_that_its_session_knew() {
         said,
         &[1, 2],
     );
-    // An add that the remover did not know explains the element: one of its own later, one of another session.
+    // An add that the remover did not know explains the element: its own later add, or another session's add.
     let again = on("a", Op::Add, 25);
     kept(&[add.clone(), remove.clone(), again, has("a", true, 30)]);
     let strange = on("b", Op::Add, 15);
     kept(&[add.clone(), strange, remove.clone(), has("a", true, 30)]);
     // A reader that does not cover the removal may still see it.
     kept(&[add.clone(), remove.clone(), has("b", true, 30)]);
-    // What the remover read, it knew.
+    // The remover knows the adds that it has read.
     let theirs = [on("b", Op::Add, 10), has("a", true, 12), remove.clone()];
     broken(
         &[&theirs[..], &[has("a", true, 30)]].concat(),
@@ -410,7 +410,7 @@ fn a_removal_takes_away_every_add_that_its_session_knew() {
         said,
         &[2, 3],
     );
-    // A lost remove or an unknown one proves nothing.
+    // A removal with an unknown outcome proves nothing.
     kept(&[add, remove.info(), has("a", true, 30)]);
 }
 

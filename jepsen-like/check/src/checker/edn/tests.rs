@@ -103,7 +103,7 @@ fn run(kind: &str, process: &str, time: &str) -> (String, String, String) {
 }
 
 #[test]
-fn a_process_goes_on_under_a_new_number_after_an_unknown_outcome() {
+fn a_process_gets_a_new_number_after_an_unknown_outcome() {
     let get = |process, at| op(process, Op::Get, Strong, at, at + 5);
     let lost = |at, value: &str| op(3, Op::Put, Strong, at, at + 5).text(value).info();
     let never = Record {
@@ -132,7 +132,7 @@ fn a_process_goes_on_under_a_new_number_after_an_unknown_outcome() {
             run("invoke", "4", "40"),
             run("ok", "4", "45"),
             run("invoke", "4", "70"),
-            // Nobody gave up: it is open until the end.
+            // The client never stopped waiting, so the operation is open until the end.
             run("info", "4", "70"),
         ]
     );
@@ -155,7 +155,7 @@ fn attempts_of_one_request_are_one_operation_of_its_own_process() {
 }
 
 #[test]
-fn faults_are_of_the_nemesis_and_what_the_harness_reads_is_left_out() {
+fn export_includes_faults_and_omits_harness_reads() {
     let event = FaultEvent {
         nemesis: "region-isolation".into(),
         phase: Phase::Begin,
@@ -181,7 +181,7 @@ fn faults_are_of_the_nemesis_and_what_the_harness_reads_is_left_out() {
 }
 
 #[test]
-fn one_key_can_be_picked_and_a_process_that_does_two_things_is_refused() {
+fn export_filters_by_key_and_rejects_overlapping_operations() {
     let put = op(1, Op::Put, Strong, 10, 20).text("a").etag("1");
     let other = op(1, Op::Put, Strong, 30, 40)
         .text("a")
@@ -203,7 +203,7 @@ fn one_key_can_be_picked_and_a_process_that_does_two_things_is_refused() {
 }
 
 #[test]
-fn reads_of_several_are_reads_of_each_by_processes_of_their_own() {
+fn multi_key_reads_become_one_read_and_process_per_key() {
     let rows = |text: &str| -> Datum { serde_json::from_str(text).unwrap() };
     let batch = op(7, Op::BatchGet, Strong, 10, 20).key("t/");
     let batch = batch.value(rows(r#"{"t/a": {"value": "x"}, "t/b": {}}"#));

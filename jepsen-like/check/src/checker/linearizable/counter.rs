@@ -7,7 +7,7 @@ use super::search::{Model, Span};
 use crate::checker::index::{Increment, Operation, Outcome, increments, split};
 use crate::history::Op;
 
-/// Most combinations of strong increments of unknown outcome that one read may have to try.
+/// The maximum number of combinations of strong increments with an unknown outcome that are tried for one read.
 const MAX_WAYS: usize = 1 << 20;
 
 enum Call {
@@ -22,7 +22,7 @@ struct UnknownIncrements {
     invokes: Vec<u64>,
 }
 
-/// Totals so far, and how many of each kind of open increment are in them.
+/// The totals so far, and the number of applied increments with an unknown outcome for each amount.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     strong: i64,
@@ -42,7 +42,7 @@ impl Counter {
     /// The model of `operations`, which are sorted by invocation and concern one counter.
     ///
     /// # Errors
-    /// Says which increment cannot be told apart in a total.
+    /// When an increment cannot be identified in a total.
     pub(super) fn new(key: &str, operations: &[Operation<'_>]) -> Result<Self, String> {
         let mut model = Self {
             calls: Vec::new(),
@@ -104,12 +104,12 @@ impl Counter {
         self.calls.iter().map(|(_, span, _)| *span).collect()
     }
 
-    /// Which operation a call is.
+    /// The index of a call's operation.
     pub(super) fn operation(&self, call: usize) -> usize {
         self.calls[call].0
     }
 
-    /// Operations of the environment that no observation can need, whatever the order.
+    /// The environment operations that no observation needs in any order.
     pub(super) fn idle(&self) -> Vec<usize> {
         let seen = self.calls.iter().fold(0, |seen, (_, _, call)| match call {
             Call::Read { mask, .. } => seen | mask,
@@ -119,7 +119,7 @@ impl Counter {
         idle.map(|(at, _, _)| *at).collect()
     }
 
-    /// Every way to bring the strong total to `target` with open increments from kind `kind` on.
+    /// Enumerates the ways to reach the strong total `target` with unknown increments of kind `kind` and later kinds.
     fn fill(&self, state: &State, kind: usize, target: i64, bound: u64, out: &mut Vec<State>) {
         if state.strong == target {
             out.push(state.clone());
@@ -156,7 +156,7 @@ impl Model for Counter {
         matches!(self.calls[call].2, Call::Read { .. })
     }
 
-    /// Totals name no order, and increments of one amount are as good as each other: the one that must end first.
+    /// Totals do not reveal an order, so all calls have the same rank. The search then tries the call that ends first.
     fn rank(&self, _call: usize) -> u32 {
         0
     }

@@ -7,11 +7,11 @@
 use super::super::index::{Operation, Outcome};
 use super::{Answer, Object};
 
-/// Searches that minimising may cost.
+/// The maximum number of searches for one minimization.
 const MAX_SEARCHES: u32 = 400;
 
-/// A smaller history of `object` that has no order, and the operations that no order can explain. `budget` is that
-/// of one search.
+/// Returns a smaller non-linearizable history of `object`, and the operations that no order can explain. `budget`
+/// applies to each search.
 pub(super) fn minimise<'h>(object: &Object<'h>, budget: u64) -> (Vec<Operation<'h>>, Vec<usize>) {
     let mut small = Minimizer {
         object,
@@ -33,14 +33,14 @@ struct Minimizer<'o, 'h> {
     object: &'o Object<'h>,
     budget: u64,
     searches: u32,
-    /// The smallest history so far that has no order.
+    /// The smallest non-linearizable history so far.
     kept: Vec<Operation<'h>>,
     stuck: Vec<usize>,
     idle: Vec<usize>,
 }
 
 impl<'h> Minimizer<'_, 'h> {
-    /// Takes `operations` as the new smallest history if it has no order.
+    /// Keeps `operations` as the new smallest history if it is not linearizable.
     fn accepts(&mut self, operations: Vec<Operation<'h>>) -> bool {
         if self.searches == 0 {
             return false;
@@ -54,7 +54,7 @@ impl<'h> Minimizer<'_, 'h> {
         true
     }
 
-    /// Bisects for the shortest beginning that has no order.
+    /// Bisects for the shortest non-linearizable prefix.
     fn cut_end(&mut self) {
         let whole = self.kept.clone();
         let mut ends: Vec<u64> = whole.iter().map(|operation| operation.complete).collect();
@@ -114,7 +114,7 @@ impl<'h> Minimizer<'_, 'h> {
     }
 }
 
-/// The operation as it stood at time `end`.
+/// The operation as it was known at time `end`.
 fn until<'h>(operation: &Operation<'h>, end: u64) -> Option<Operation<'h>> {
     match operation {
         operation if operation.invoke > end => None,
@@ -123,7 +123,7 @@ fn until<'h>(operation: &Operation<'h>, end: u64) -> Option<Operation<'h>> {
     }
 }
 
-/// The operation with less known about it: a write may take effect later or never, a read is forgotten.
+/// Relaxes an operation: a write may take effect later or never, and a read is dropped.
 fn weakened<'h>(operation: &Operation<'h>) -> Option<Operation<'h>> {
     operation.may_apply().then(|| Operation {
         outcome: Outcome::Unknown,

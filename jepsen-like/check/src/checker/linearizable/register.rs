@@ -21,7 +21,7 @@ const PRESENT: u32 = 1;
 struct AllowedClasses {
     /// Sorted.
     classes: Rc<[u32]>,
-    /// The classes are the forbidden ones.
+    /// Whether `classes` lists the forbidden classes instead.
     negate: bool,
 }
 
@@ -52,7 +52,7 @@ impl AllowedClasses {
     }
 }
 
-/// A condition of a compare-and-set: what makes it hold, and whether the history tells that exactly.
+/// The condition of a compare-and-set: the classes that satisfy it, and whether the history identifies them exactly.
 struct Condition {
     holds: AllowedClasses,
     certain: bool,
@@ -64,7 +64,7 @@ struct Call {
     span: Span,
     sees: Option<AllowedClasses>,
     writes: Option<u32>,
-    /// Its place in the order of versions, as far as the history tells it.
+    /// The call's position in version order, as far as the history reveals it.
     rank: u32,
 }
 
@@ -73,7 +73,7 @@ struct Environment {
     operation: usize,
     invoke: u64,
     class: u32,
-    /// For a compare-and-set of unknown outcome: what it must find.
+    /// The classes that a compare-and-set with an unknown outcome must find.
     expect: Option<AllowedClasses>,
 }
 
@@ -137,8 +137,8 @@ impl Register {
         model
     }
 
-    /// Ranks the calls by the version that each wrote or showed. One that shows none comes right after the highest
-    /// that was known when it began.
+    /// Ranks the calls by the version that each wrote or read. A call without a version follows the highest version
+    /// that was known at its invocation.
     fn rank_calls(&mut self, operations: &[Operation<'_>], writers: &Writers<'_>) {
         let mut known: Vec<(u64, &str)> = Vec::new();
         let mut versions = BTreeSet::from([""]);
@@ -165,7 +165,7 @@ impl Register {
                 let before = known.partition_point(|(end, _)| *end < call.span.invoke);
                 before.checked_sub(1).map_or("", |last| known[last].1)
             });
-            // A version is written before it is shown.
+            // The write of a version precedes its reads.
             call.rank = 2 * places[shown] + u32::from(call.writes.is_none());
         }
     }
@@ -175,12 +175,12 @@ impl Register {
         self.calls.iter().map(|call| call.span).collect()
     }
 
-    /// Which operation a call is.
+    /// The index of a call's operation.
     pub(super) fn operation(&self, call: usize) -> usize {
         self.calls[call].operation
     }
 
-    /// Operations of the environment that no observation can need, whatever the order.
+    /// The environment operations that no observation needs in any order.
     pub(super) fn idle(&self) -> Vec<usize> {
         let observations = || {
             let calls = self.calls.iter().filter_map(|call| call.sees.as_ref());
@@ -218,8 +218,8 @@ impl Register {
         }
     }
 
-    /// Lets an environment write of `class` take effect, if one is left. Which one makes no difference: `bound` only
-    /// grows along an order, so whatever is left now is left later.
+    /// Applies an unused environment write of `class`, if there is one. The choice does not matter: `bound` only grows
+    /// along an order, so a write that is available now stays available.
     fn take(&self, state: &State, class: u32, bound: u64, out: &mut Vec<State>) {
         let left = self.by_class[class as usize]
             .iter()
@@ -274,15 +274,15 @@ impl Model for Register {
     }
 }
 
-/// How the operations of one register name each other.
+/// Maps the values and versions of one register to classes.
 struct Names<'h> {
     writers: Writers<'h>,
     /// The class that each operation writes, if it took effect or may have.
     class: Vec<Option<u32>>,
     count: u32,
-    /// Classes in which nothing is there.
+    /// Classes in which the value is absent.
     absent: Rc<[u32]>,
-    /// Classes whose version the history does not tell.
+    /// Classes whose version is unknown.
     unversioned: Rc<[u32]>,
 }
 
@@ -336,7 +336,7 @@ impl<'h> Names<'h> {
         AllowedClasses::only(writer.and_then(|&at| self.class[at]))
     }
 
-    /// What an operation observed or must observe; `None` for a blind write.
+    /// The classes that an operation observed or must observe; `None` for a blind write.
     fn sees(&self, operation: &Operation<'h>) -> Option<AllowedClasses> {
         let record = operation.record;
         match operation.op() {
@@ -380,7 +380,8 @@ impl<'h> Names<'h> {
     }
 }
 
-/// What a refused compare-and-set observed: the class it named, or anything but what its condition asks for.
+/// The classes that a failed compare-and-set observed: the class that it reported, or else any class that fails its
+/// condition.
 fn refusal(condition: Condition, found: Option<u32>) -> AllowedClasses {
     match found {
         Some(class) if condition.certain && condition.holds.allows(class) => {
@@ -402,7 +403,7 @@ fn present(operation: &Operation<'_>) -> Option<bool> {
     }
 }
 
-/// Versions by which an operation names what it found or expects.
+/// The versions that operations found or expected.
 fn mentioned_versions<'h>(operations: &[Operation<'h>]) -> BTreeSet<&'h str> {
     let mut mentioned = BTreeSet::new();
     for operation in operations {

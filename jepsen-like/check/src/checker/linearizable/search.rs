@@ -19,25 +19,25 @@ pub(in crate::checker) trait Model {
 
     fn start(&self) -> Self::State;
 
-    /// Whether `call` never changes the state by itself.
+    /// Whether `call` itself never changes the state.
     fn is_read(&self, call: usize) -> bool;
 
-    /// Which of several calls to try first: lower ones. Any ranks give the same answer; those of the order in which
-    /// the calls did take effect give it without a wrong turn.
+    /// The search tries calls with lower ranks first. Ranks do not affect the result, but ranks that match the real
+    /// order avoid backtracking.
     fn rank(&self, call: usize) -> u32;
 
-    /// Appends to `next` every state that `call` can leave behind when it is the next in the order. Environment
-    /// effects invoked at or before `bound` may come first. Where a read agrees with `state`, `state` itself must be
-    /// the only choice offered: taking an environment effect before somebody observes it gains nothing.
+    /// Appends to `next` every state that can result if `call` is next in the order. Environment effects invoked at or
+    /// before `bound` may come first. If a read agrees with `state`, then `state` must be the only result, because
+    /// applying an environment effect before it is observed gains nothing.
     fn step(&self, state: &Self::State, call: usize, bound: u64, next: &mut Vec<Self::State>);
 }
 
-/// What the search found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::checker) enum SearchResult {
-    /// There is an order.
+    /// A valid order exists.
     Order,
-    /// There is none. The calls that could not be next after the longest order found.
+    /// No valid order exists. `stuck` lists the calls that could not extend the longest order found.
     None { stuck: Vec<usize> },
     /// The budget of states ran out.
     Budget,
@@ -53,7 +53,7 @@ impl SearchResult {
     }
 }
 
-/// A set of calls that is closed below: all before `base`, and some from there on.
+/// A set of calls: all calls before `base`, and some later calls.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct LinearizedCalls {
     base: usize,
@@ -79,7 +79,7 @@ impl LinearizedCalls {
                 .sum::<usize>()
     }
 
-    /// The set with `call` in it; equal sets are equal values.
+    /// Returns the set with `call` added, in a canonical form so that equal sets compare equal.
     fn with(&self, call: usize) -> Self {
         let mut done = self.clone();
         let at = call - self.base;
@@ -111,8 +111,8 @@ impl LinearizedCalls {
     }
 }
 
-/// The calls that may be next, the one of the lowest rank in front and of equal ones the one that must end first, and
-/// the moment by which one of them must have taken effect.
+/// Returns the calls that may be next, sorted by rank and then by completion, and the time by which one of them must
+/// have taken effect.
 fn candidates(calls: &[Span], model: &impl Model, done: &LinearizedCalls) -> (Vec<usize>, u64) {
     let mut bound = u64::MAX;
     let mut open = Vec::new();
@@ -165,8 +165,8 @@ pub(in crate::checker) fn search<M: Model>(
             }
             let still = model.is_read(call) && next.first() == Some(&state);
             if still {
-                // A read that agrees with the state can always go first: whatever order there is from here stays
-                // one when the read moves to its front, so no other branch is needed.
+                // A read that agrees with the state can always go first. Any valid order stays valid when the read
+                // moves to its front, so no other branch is needed.
                 branches.clear();
             }
             branches.extend(next.drain(..).map(|state| (done.with(call), state)));

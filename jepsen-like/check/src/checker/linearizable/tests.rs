@@ -84,13 +84,13 @@ fn reads_that_overlap_a_write_may_not_flicker() {
     bad(
         &[first, write, get(2, "b", 20, 30), get(3, "a", 40, 50)],
         "get t/k a [40..50]",
-        // That the second write completed, and when, is not needed for the proof.
+        // The proof does not need the completion of the second write.
         &[0, 1, 2, 3],
     );
 }
 
 #[test]
-fn unknown_outcomes_may_come_late_or_never_and_failed_ones_never() {
+fn unknown_writes_may_apply_late_or_never_and_failed_writes_never_apply() {
     let open = put(1, "a", 0, 10).info();
     ok(&[
         open.clone(),
@@ -119,7 +119,7 @@ fn unknown_outcomes_may_come_late_or_never_and_failed_ones_never() {
 #[test]
 fn eventual_writes_join_once_after_their_invocation() {
     let e = weak(put(1, "e", 10, 11));
-    // Absorbed long after it completed, or never.
+    // The write may take effect long after it completed, or never.
     ok(&[
         e.clone(),
         none(2, 20, 30),
@@ -162,7 +162,7 @@ fn eventual_deletes_are_counted() {
 }
 
 #[test]
-fn conditions_are_read_both_ways() {
+fn successful_and_failed_conditions_are_both_reads() {
     ok(&[
         put(1, "a", 0, 1),
         cas(2, "a", "b", 10, 20),
@@ -192,9 +192,9 @@ fn conditions_are_read_both_ways() {
     no.etag = None;
     ok(&[put(1, "a", 0, 1), no.clone()]);
     bad(&[put(1, "b", 0, 1), no.clone()], "cas t/k", &[0, 1]);
-    // An eventual write may have stood in the way.
+    // An eventual write may have made the condition fail.
     ok(&[put(1, "b", 0, 1), weak(put(2, "e", 5, 6)), no]);
-    // A refusal that names a version is a read of it.
+    // A failed condition that reports a version is a read of that version.
     ok(&[put(1, "a", 0, 1), refused("b", 10).etag("v000")]);
     bad(
         &[
@@ -295,7 +295,7 @@ fn total(process: u64, total: i64, invoke: u64) -> Record {
 }
 
 #[test]
-fn counters_are_exact_above_and_grow_below() {
+fn counter_strong_part_is_exact_and_low_mask_only_grows() {
     let weak = incr(1, 4, Eventual, 0);
     let strong = incr(2, UNIT, Strong, 10);
     ok(&[
@@ -342,7 +342,7 @@ fn counters_are_exact_above_and_grow_below() {
 }
 
 #[test]
-fn set_elements_are_judged_one_by_one() {
+fn set_elements_are_checked_separately() {
     let add = |element, level, at| op(1, Op::Add, level, at, at + 1).text(element);
     let remove = |element, level, at| op(2, Op::Remove, level, at, at + 1).text(element);
     let has = |element, present, at| {
@@ -398,8 +398,8 @@ fn a_spent_budget_is_unknown_and_a_violation_elsewhere_still_wins() {
 }
 
 #[test]
-fn versions_lead_the_search_through_many_writes_at_once() {
-    // Thirty writes under way at once, which end in one order and take effect in the other.
+fn versions_guide_the_search_through_many_concurrent_writes() {
+    // Thirty concurrent writes take effect in the reverse order of their completion.
     let writes = (0..30u64).map(|n| {
         let version = format!("v{:03}", 99 - n);
         put(n, &format!("w{n}"), n, 1_000 + n).etag(&version)
@@ -498,7 +498,7 @@ fn random_linearizable_histories_pass_and_stale_reads_do_not() {
                 let Verdict::Violation(violation) = verdict else {
                     panic!("round {round}: {verdict:?}");
                 };
-                // What is left is small, and is a violation by itself.
+                // The minimized history is small, and is still a violation.
                 assert!(violation.operations.len() < 15, "{violation:?}");
                 let left = violation.operations.iter().map(|&at| records[at].clone());
                 assert!(matches!(check(&history(left)), Verdict::Violation(_)));

@@ -1,4 +1,4 @@
-//! Every checker that can catch something in a read of several keys does, and blames no good one.
+//! Tests that the checkers detect violations in multi-key reads, and accept correct reads.
 
 use serde_json::json;
 
@@ -41,7 +41,7 @@ fn put(session: &str, key: &str, value: &str, at: u64) -> Record {
     put.key(key).text(value).etag(&format!("{at:03}"))
 }
 
-/// This checker catches it, and is content with the history without the guilty line.
+/// Asserts that the checker reports a violation, and that it accepts the history without the offending line.
 #[track_caller]
 fn caught(check: fn(&History) -> Verdict, records: &[Record], part: &str, lines: &[usize]) {
     assert_violation(&check(&history(records.to_vec())), part, lines);
@@ -56,7 +56,7 @@ fn fine(check: fn(&History) -> Verdict, records: &[Record]) {
 }
 
 #[test]
-fn a_session_finds_what_it_wrote() {
+fn multi_key_reads_include_the_sessions_writes() {
     let check = read_your_writes::check;
     let wrote = put("s", "t/k/a0", "v", 10);
     let missed = scan(2, "t/k/", 20, &[]);
@@ -82,7 +82,7 @@ fn a_session_finds_what_it_wrote() {
             scan(2, "t/k/", 20, &[("k/a0", Some("v"), Some("010"))]),
         ],
     );
-    // What it does not cover, and what a delete explains, is not missing.
+    // A row outside the scan's prefix is not missing, and neither is a deleted row.
     fine(check, &[wrote.clone(), scan(2, "t/k/b", 20, &[])]);
     let delete = op(9, Op::Delete, Eventual, 12, 13).key("t/k/a0");
     fine(
@@ -127,7 +127,7 @@ fn a_session_does_not_read_backwards() {
         "version none is below version 012",
         &[2, 3],
     );
-    // What a scan has shown counts for what comes later, here another scan.
+    // A scan's result constrains later reads, such as another scan.
     let seen = scan(2, "t/", 20, &[("a", Some("2"), Some("012"))]);
     caught(
         monotonic_reads::check,
@@ -138,10 +138,10 @@ fn a_session_does_not_read_backwards() {
 }
 
 #[test]
-fn what_a_read_write_follows_is_found_too() {
+fn multi_key_reads_include_the_dependencies_of_observed_writes() {
     let writes = [put("w", "t/a", "1", 10), put("w", "t/b", "2", 12)];
     let shown = batch(2, Session, 20, &[("b", Some("2"), Some("012"))]).session("s");
-    // Both writes of one session: whoever has seen the second sees the first.
+    // One session made both writes, so a reader of the second must see the first.
     caught(
         monotonic_writes::check,
         &[
@@ -155,7 +155,7 @@ fn what_a_read_write_follows_is_found_too() {
         "version none is below version 010, which session w wrote before",
         &[0, 3],
     );
-    // One read, then written by another: reading the second shows the first.
+    // The writer of the second value had read the first, so a reader of the second must see the first.
     let first = put("v", "t/a", "1", 8);
     let read = op(3, Op::Get, Session, 9, 10).session("w").key("t/a");
     let read = read.text("1").etag("008");
@@ -169,7 +169,7 @@ fn what_a_read_write_follows_is_found_too() {
 }
 
 #[test]
-fn nothing_is_invented() {
+fn multi_key_reads_return_no_phantom_values() {
     let wrote = put("w", "t/a", "1", 10);
     let invented = scan(2, "t/", 20, &[("b", Some("9"), Some("010"))]);
     caught(
@@ -233,7 +233,7 @@ fn a_stated_staleness_holds_for_every_key() {
 }
 
 #[test]
-fn receipts_of_several_are_judged_as_others() {
+fn receipts_of_multi_key_reads_are_checked() {
     let with = |record: Record, receipt| Record {
         node: Some("eu-1".into()),
         region: Some("eu".into()),
@@ -270,7 +270,7 @@ fn a_strong_batch_is_a_strong_read_of_each_key() {
         linearizable::check,
         &[&writes[..], &[read(Some("1"), Some("2"))]].concat(),
     );
-    // No snapshot: while both are written, one may be seen and the other not, whichever came first.
+    // A batch is not a snapshot: it may see either of two concurrent writes without the other.
     for (a, b) in [(Some("1"), None), (None, Some("2"))] {
         let both = batch(2, Strong, 9, &[("a", a, None), ("b", b, None)]);
         fine(linearizable::check, &[&writes[..], &[both]].concat());
@@ -297,7 +297,7 @@ fn a_repeated_write_is_shown_under_one_version() {
 }
 
 #[test]
-fn only_what_succeeded_shows_anything() {
+fn unsuccessful_multi_key_reads_are_ignored() {
     let wrote = put("s", "t/a", "1", 10);
     let checks = [
         read_your_writes::check,
@@ -315,7 +315,7 @@ fn only_what_succeeded_shows_anything() {
 }
 
 #[test]
-fn other_properties_are_not_confused_by_them() {
+fn multi_key_reads_do_not_affect_other_checkers() {
     let end = |key: &str| last("eu", Some(Datum::Text("1".into()))).key(key);
     let wrote = put("s", "t/a", "1", 10);
     let shown = scan(2, "t/", 20, &[("a", Some("1"), Some("010"))]);
@@ -327,7 +327,7 @@ fn other_properties_are_not_confused_by_them() {
 }
 
 #[test]
-fn their_form_is_judged() {
+fn malformed_multi_key_reads_are_reported() {
     let check = |record: Record| well_formed::check(&history([record]));
     let outside = scan(2, "t/k/", 20, &[("x", Some("1"), Some("1"))]);
     assert_unknown(&check(outside), "does not fit its operation");

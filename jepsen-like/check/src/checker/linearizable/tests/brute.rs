@@ -1,9 +1,9 @@
-//! Agreement with a checker that shares nothing with the real one but the definition: it tries every order of the
-//! operations that had to take effect and of those that may have, and plays each on a plain value.
+//! Compares the checker with an independent brute-force checker, which tries every order of the required and optional
+//! operations on a plain value.
 
 use super::*;
 
-/// A plain value and what is true of it.
+/// The state of the sequential reference model.
 #[derive(Clone, Default)]
 struct Plain {
     value: Option<String>,
@@ -13,7 +13,7 @@ struct Plain {
 }
 
 impl Plain {
-    /// Plays an operation; false if its answer is not the one that this state gives.
+    /// Applies an operation. Returns `false` if its result does not match this state.
     fn play(&mut self, record: &Record) -> bool {
         match record.op {
             Op::Put => self.store(record.text(), record),
@@ -52,7 +52,7 @@ impl Plain {
 
     fn store(&mut self, value: Option<&str>, record: &Record) {
         self.value = value.map(str::to_owned);
-        // A lost reply has no version; the operation's own number stands for it.
+        // A lost reply has no version, so the operation's number is used instead.
         let hidden = format!("hidden {}", record.process);
         self.version = Some(record.etag.clone().unwrap_or(hidden));
     }
@@ -84,7 +84,7 @@ fn brute(state: &Plain, left: &[Record]) -> bool {
     })
 }
 
-/// Operations that take effect in order, with intervals around, and sometimes one lie.
+/// Generates operations that take effect in order within their intervals, sometimes with one corrupted result.
 fn random(rng: &mut Rng, kind: Kind) -> Vec<Record> {
     let mut state = Plain::default();
     let mut records: Vec<Record> = Vec::new();
@@ -150,7 +150,7 @@ fn random(rng: &mut Rng, kind: Kind) -> Vec<Record> {
     records
 }
 
-/// A get or compare-and-set as the state answers it.
+/// A get or compare-and-set with the result that the state gives.
 fn answer(
     rng: &mut Rng,
     state: &Plain,
@@ -159,7 +159,7 @@ fn answer(
     acked: &[String],
     n: u64,
 ) -> Record {
-    // Only versions that some reply told are used; hidden ones nobody can name.
+    // Use only versions from replies, because a client cannot know a hidden version.
     let version = state
         .version
         .clone()
