@@ -86,7 +86,7 @@ pub(crate) fn render_with_drivers(document: &Document, driver_cpu: &[DriverCpu])
     frame::page(&title, &frame::header("benchmark", &links), &main, FOOTER)
 }
 
-/// What no figure here says by itself.
+/// Caveats that apply to all figures.
 const FOOTER: &str = "<p>The nodes, their link proxies and the load generator share one machine. Throughput therefore compares the \
  cost of an operation and does not predict the capacity of a real cluster. Links only add delay. etcd uses TLS \
  between peers, and Hansa does not. A strong get on Redis reads the memory of the primary: it is not \
@@ -94,7 +94,7 @@ const FOOTER: &str = "<p>The nodes, their link proxies and the load generator sh
  injected during these loads.</p><p>Written by <code>hansa-jepsen bench</code>; <code>--json</code> prints the \
  same results as JSON.</p>";
 
-/// What came of it, in a few words.
+/// A short summary of the verdicts.
 fn heading(bars: &[Bar]) -> String {
     let count =
         |wanted: fn(&Verdict) -> bool| bars.iter().filter(|bar| wanted(&bar.verdict)).count();
@@ -192,7 +192,7 @@ fn load(at: usize, name: &str, runs: &[&Run]) -> String {
     out + &curves::figures(at, runs)
 }
 
-/// Under which settings it ran, in words.
+/// A description of the run's settings.
 fn conditions(run: &Run) -> String {
     let settings = &run.settings;
     let list = |all: Vec<String>| all.join(", ");
@@ -295,12 +295,12 @@ fn line(it: &Row, run: &Run) -> String {
     row(it.operation.name(), &cells)
 }
 
-/// What there is no figure of.
+/// The placeholder for a missing figure.
 fn none() -> String {
     "\u{2013}".to_owned()
 }
 
-/// What makes a run less than it seems.
+/// Warnings about conditions that make a run's figures less reliable.
 fn remarks(run: &Run) -> Vec<String> {
     let name = run.target.name();
     let mut out = Vec::new();

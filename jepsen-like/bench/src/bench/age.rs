@@ -21,26 +21,27 @@ use super::figures::median;
 use super::machine;
 use super::peer::Setup;
 
-/// What an old cluster may cost for each that a new one costs.
+/// The maximum cost of the aged cluster, relative to the new cluster.
 const TIMES_MAX: f64 = 1.5;
-/// Below these a measurement is noise: seconds of a start, processor seconds in [`IDLE`], bytes of heartbeats in it.
+/// Measurements below these floors are noise: startup seconds, CPU seconds during [`IDLE`], and heartbeat bytes during
+/// it.
 const FLOORS: [f64; 3] = [0.25, 0.05, 1000.0];
-/// How long idle nodes are looked at.
+/// How long idle nodes are observed.
 const IDLE: Duration = Duration::from_secs(10);
-/// Starts of each cluster that are timed: each waits for peers that dial again after a pause of random length.
+/// The number of timed restarts per cluster. Each restart waits for peers that reconnect after a random pause.
 const STARTS: usize = 15;
-/// So long a node with neighbours stays away: they close it meanwhile, as at any real restart.
+/// How long a node with neighbors stays down, so that they close its log as in any real restart.
 const AWAY: Duration = Duration::from_millis(REPLICA_GONE_MS + 300);
-/// A started node is asked this often whether it takes a write.
+/// The interval between write attempts on a starting node.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// A node takes a write this soon after its start, or the run ends.
+/// The run fails unless a node accepts a write within this time after startup.
 const START_WITHIN: Duration = Duration::from_secs(120);
-/// All nodes have to hold the same this soon.
+/// The time limit for all nodes to converge.
 const SETTLE_WITHIN: Duration = Duration::from_secs(600);
-/// Keys that each region writes and deletes at a time.
+/// The number of keys that each region writes and deletes concurrently.
 const AT_ONCE: u64 = 64;
 
-/// How a cluster grows old.
+/// The parameters for aging a cluster.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Age {
     /// Shards of each keyspace.
@@ -49,43 +50,43 @@ pub struct Age {
     pub restarts: usize,
     /// Keys that are written and deleted.
     pub deletions: u64,
-    /// Seconds that it is left alone then: space of deleted keys is given back after a while.
+    /// The idle time afterward, in seconds. The space of deleted keys is reclaimed after a delay.
     pub rest: u64,
 }
 
-/// An idle cluster.
+/// The measurements of an idle cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct State {
-    /// From the start of a node to its first durable write, the median, seconds.
+    /// The median time from a node's startup to its first durable write, in seconds.
     pub start_seconds: f64,
-    /// The same of only the first start of each node, which no earlier one has tidied up for.
+    /// The same time for only the first restart of each node, which does not benefit from an earlier restart's cleanup.
     pub first_start_seconds: f64,
-    /// Processor time of all nodes in ten seconds.
+    /// The CPU time of all nodes in ten seconds.
     pub idle_cpu_seconds: f64,
-    /// What nodes sent each other in ten seconds.
+    /// The bytes that nodes sent each other in ten seconds.
     pub idle_bytes: f64,
     /// The longest etag of a row that every node wrote.
     pub etag_bytes: usize,
-    /// The most logs of ended terms that the rosters of a node name.
+    /// The largest number of logs of ended terms in any node's rosters.
     pub ended_logs: u64,
     /// Memory of each node.
     pub resident_bytes: Vec<u64>,
 }
 
-/// What `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the program.
     pub facts: Facts,
-    /// What it went through.
+    /// The aging parameters.
     pub age: Age,
-    /// On its first day.
+    /// The measurements of the new cluster.
     pub new: State,
-    /// After all that.
+    /// The measurements of the aged cluster.
     pub old: State,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
@@ -106,7 +107,7 @@ impl State {
 }
 
 impl Document {
-    /// A few lines.
+    /// A short text summary.
     #[must_use]
     pub fn text(&self) -> String {
         let Age {
@@ -123,10 +124,10 @@ impl Document {
     }
 }
 
-/// Starts a cluster, lets it grow old, and looks at it beside a new one.
+/// Starts a cluster, ages it, and compares it with a new cluster.
 ///
 /// # Errors
-/// When it does not start, does not take a write in time, or does not settle.
+/// When a cluster does not start, does not accept a write in time, or does not converge.
 pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document> {
     let spec = Spec {
         shards: Some(age.shards),
@@ -171,7 +172,7 @@ pub async fn grow_old(setup: &Setup, facts: Facts, age: Age) -> Result<Document>
     })
 }
 
-/// Restarts the nodes of two clusters in turn, and then leaves both alone.
+/// Restarts the nodes of both clusters in turn, and then measures both while they are idle.
 async fn look(new: &mut AgingCluster, old: &mut AgingCluster) -> Result<(State, State)> {
     let (mut of_new, mut of_old) = (Vec::new(), Vec::new());
     for node in (0..new.clients.len()).cycle().take(STARTS) {
@@ -221,7 +222,7 @@ impl AgingCluster {
         settled.map(drop).map_err(anyhow::Error::msg)
     }
 
-    /// Ends a node, starts it, and returns how long it took from there to a write.
+    /// Stops and restarts a node, and returns the time from its startup to its first write.
     async fn restart(&mut self, node: NodeIndex, kill: bool) -> Result<Duration> {
         let end = match kill {
             true => Action::Kill(node),
@@ -246,7 +247,7 @@ impl AgingCluster {
         }
     }
 
-    /// Looks at the cluster while nobody asks it for anything.
+    /// Measures the cluster while it receives no requests.
     async fn idle(&mut self, starts: &[Duration]) -> Result<State> {
         let mut etags = Vec::new();
         for client in &self.clients {
@@ -277,7 +278,7 @@ impl AgingCluster {
         })
     }
 
-    /// What nodes have sent each other since they started.
+    /// The bytes that nodes have sent each other since they started.
     async fn sent(&self) -> Result<f64> {
         let mut sum = 0.0;
         for node in 0..self.clients.len() {

@@ -654,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_is_the_limit_of_its_region_and_what_is_allowed_over_it() {
+    fn latency_target_is_the_regions_round_trip_plus_an_allowance() {
         let gets = vec![
             row(Kind::Get, "us-east", 91.5, 1.0),
             row(Kind::Get, "eu-central", 92.5, 1.0),
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn least_bounds_count_the_other_way_and_need_the_peer() {
+    fn minimum_targets_are_lower_bounds_and_ratios_need_etcd() {
         let puts = |target, per_second| {
             let rows = vec![row(Kind::Put, ALL_REGIONS, 5.0, per_second)];
             run(target, LOCAL_PUT_256, rows)
@@ -745,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_excuses_what_is_missed_and_says_so() {
+    fn slow_disk_makes_a_missed_target_undecided() {
         let latency =
             |measured, sync| verdict(Threshold::at_most(95.0, MS), Some(measured), Some(sync));
         let slow = latency(99.0, 2.0);
@@ -769,7 +769,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_where_nothing_succeeded_misses_its_bars() {
+    fn a_region_where_nothing_succeeded_misses_its_targets() {
         let elsewhere = vec![row(Kind::Put, "us-east", 99.0, 1.0)];
         let bars = judge(&setup(), &[run(Database::Hansa, CONTENDED, elsewhere)]);
         let starved = found(&bars, "strong put, one key: p50 in ap-northeast");
@@ -805,7 +805,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_fail_miss_a_bar() {
+    fn failed_operations_miss_a_target() {
         let mut failing = row(Kind::Get, ALL_REGIONS, 1.0, 1.0);
         failing.failed = 2;
         let bars = judge(&setup(), &[run(Database::Hansa, GET, vec![failing])]);

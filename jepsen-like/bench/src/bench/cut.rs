@@ -16,42 +16,42 @@ use super::mix::Kind;
 use super::peer::Peer;
 use super::{Bench, Run};
 
-/// So many bytes may cross the border for each that was written and is missing on the other side.
+/// The maximum number of bytes that may cross the region boundary for each byte that the other side lacks.
 const TIMES_MAX: f64 = 2.0;
 /// The region that is cut off.
 const CUT: usize = 0;
 
-/// A region that was cut off and came back: what `--json` prints.
+/// The output of `--json`: the cost of catching up after a partition.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the program.
     pub facts: Facts,
-    /// Which region.
+    /// The isolated region.
     pub region: String,
-    /// For how long, seconds.
+    /// The length of the partition, in seconds.
     pub seconds: f64,
-    /// Keys that were written there meanwhile, each once.
+    /// The number of keys written in the isolated region during the partition, each once.
     pub written_there: u64,
     /// Keys that were written in the other regions.
     pub written_elsewhere: u64,
-    /// The names and values of all of them, once for each region that lacked them.
+    /// The size of those keys and values, counted once for each region that lacked them.
     pub missing_bytes: u64,
-    /// What nodes on one side of the border received from the other side, until all held the same.
+    /// The bytes that nodes received across the region boundary until all nodes converged.
     pub received_bytes: u64,
-    /// How long that took, seconds.
+    /// The time until all nodes converged, in seconds.
     pub healed_in: f64,
     /// Memory of each node at the end of the cut, bytes.
     pub resident_bytes: Vec<u64>,
-    /// What the data of each took on its disk then.
+    /// The disk usage of each node at the end of the partition, in bytes.
     pub disk_bytes: Vec<u64>,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
 impl Document {
-    /// A few lines.
+    /// A short text summary.
     #[must_use]
     pub fn text(&self) -> String {
         let mb = |bytes: &u64| (*bytes as f64 / 1e6).round();
@@ -73,11 +73,11 @@ impl Document {
 }
 
 impl Bench {
-    /// Cuts a region of Hansa off, writes new keys on both sides for the time of `load`, heals, and waits until all nodes hold the
-    /// same.
+    /// Isolates a region of Hansa, writes new keys on both sides for the duration of `load`, heals the partition, and waits until
+    /// all nodes converge.
     ///
     /// # Errors
-    /// When the load does something else than insert, can not be done, or the cluster does not settle before or after it.
+    /// When the load is not insert-only or fails, or the cluster does not converge before or after it.
     pub async fn cut_off(&mut self, facts: Facts, load: &Load) -> Result<Document> {
         let regions = self.setup.layout.regions;
         load.check(regions)?;
@@ -145,7 +145,7 @@ impl Bench {
 }
 
 impl Peer {
-    /// What nodes on one side of a region's border have received from the other side, bytes.
+    /// The bytes that nodes have received across a region's boundary.
     async fn crossed(&self, region: usize) -> Result<u64> {
         let Peer::Hansa(target) = self else {
             bail!(

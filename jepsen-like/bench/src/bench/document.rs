@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_are_read_from_what_the_system_says() {
+    fn facts_are_parsed_from_system_files() {
         let cpu = "processor\t: 0\nmodel name\t: A: B\nmodel name\t: C\n";
         assert_eq!(field(cpu, "model name").as_deref(), Some("A: B"));
         assert_eq!(memory("MemTotal:       2048 kB\n"), Some(2 << 20));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_processors_and_a_missing_program_no_version() {
+    fn machine_reports_its_cores_and_a_missing_program_has_no_version() {
         let missing = Setup {
             program: Some("/nowhere/hansa".into()),
             ..setup()

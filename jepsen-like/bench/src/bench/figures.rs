@@ -9,20 +9,20 @@ use serde::Serialize;
 
 use super::mix::{Kind, level_name};
 
-/// Longest latency that is told apart, microseconds; operations are given up long before.
+/// The largest latency that the histogram records, in microseconds. Operations time out much earlier.
 const LATENCY_MAX_US: u64 = 120_000_000;
-/// Digits of a latency that are kept.
+/// The number of significant digits of a latency.
 const DIGITS: u8 = 3;
-/// Different reasons of failures that are told apart in one row; the others count as `OTHER`.
+/// The maximum number of distinct failure reasons in one row. Further reasons count as `OTHER`.
 const REASONS_MAX: usize = 8;
-/// Points of a curve each time that half as many operations are slower.
+/// The number of curve points for each halving of the fraction of slower operations.
 const POINTS_PER_HALVING: i32 = 4;
-/// Points of a curve, at most: of more operations than there ever are.
+/// The maximum number of curve points, which is enough for any number of operations.
 const POINTS_MAX: i32 = 60 * POINTS_PER_HALVING;
 /// See [`REASONS_MAX`].
 const OTHER: &str = "OTHER";
 
-/// The span in which operations count: what is due (open loop) or begun (closed loop) in it.
+/// The measurement interval. An operation counts if it is scheduled (open loop) or started (closed loop) within it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) begin: Instant,
@@ -38,11 +38,11 @@ impl Window {
 /// One operation at one level.
 #[derive(Debug, Default)]
 struct OperationStats {
-    /// Microseconds, of those that succeeded. `None` before the first.
+    /// The latencies of successful operations, in microseconds. `None` until the first success.
     latency: Option<Histogram<u64>>,
-    /// Ended inside the window, well or not.
+    /// Operations that finished within the window, including failures.
     ended: u64,
-    /// Ended well inside the window.
+    /// Operations that succeeded within the window.
     done: u64,
     failed: u64,
     reasons: BTreeMap<String, u64>,
@@ -52,7 +52,7 @@ impl OperationStats {
     fn add(&mut self, other: &OperationStats) {
         if let Some(theirs) = &other.latency {
             match &mut self.latency {
-                // All have the same bounds, so that nothing is refused.
+                // All histograms have the same bounds, so adding cannot fail.
                 Some(ours) => drop(ours.add(theirs)),
                 None => self.latency = Some(theirs.clone()),
             }
@@ -82,7 +82,7 @@ impl OperationStats {
     }
 }
 
-/// What the clients of one region measured. Its memory is bounded by the kinds of operation, whatever the rate.
+/// The measurements of one region's clients. Memory use depends on the kinds of operation, not on the rate.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     cells: BTreeMap<(Kind, Level), OperationStats>,
@@ -115,7 +115,7 @@ impl Tally {
         }
     }
 
-    /// Adds what another one measured.
+    /// Merges another tally into this tally.
     pub(super) fn add(&mut self, other: &Tally) {
         for (what, cell) in &other.cells {
             self.cells.entry(*what).or_default().add(cell);
@@ -127,12 +127,12 @@ impl Tally {
         self.cells.values().map(|cell| cell.ended).sum()
     }
 
-    /// A row for each operation and level, of a region that has its limit or of all.
+    /// A row for each operation and level. `limit` is given for a single region, and `None` for all regions together.
     pub(super) fn rows(&self, region: &str, limit: Option<Duration>, seconds: f64) -> Vec<Row> {
         let row = |(what, cell): (&(Kind, Level), &OperationStats)| {
             let limit = limit.map(|limit| match what.1 {
                 Level::Strong => limit,
-                // What is local pays no link.
+                // Local operations do not cross a link.
                 Level::Eventual | Level::Session => Duration::ZERO,
             });
             Row::of(*what, cell, region, limit, seconds)
@@ -141,39 +141,39 @@ impl Tally {
     }
 }
 
-/// A line of the table. Latencies are milliseconds, of operations that succeeded; `None` where none did.
+/// A row of the results table. Latencies are in milliseconds and cover successful operations; `None` if none succeeded.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
     /// The operation.
     pub operation: Kind,
-    /// The level asked for.
+    /// The requested consistency level.
     pub level: &'static str,
-    /// Where it was asked; `all` for all regions together.
+    /// The client's region; `all` for all regions together.
     pub region: String,
     /// The round trip to a majority of the regions at level strong, and 0 at other levels. `None` for the region `all`.
     pub limit_ms: Option<f64>,
-    /// Operations whose latency was taken.
+    /// The number of operations whose latency was recorded.
     pub count: u64,
     /// Operations that failed.
     pub failed: u64,
-    /// Why, by reason.
+    /// The number of failures by reason.
     pub reasons: BTreeMap<String, u64>,
-    /// Ended well a second.
+    /// Successful operations per second.
     pub per_second: f64,
-    /// Half took no longer.
+    /// The median latency.
     pub p50_ms: Option<f64>,
-    /// Nine of ten took no longer.
+    /// The 90th percentile.
     pub p90_ms: Option<f64>,
-    /// 99 % took no longer.
+    /// The 99th percentile.
     pub p99_ms: Option<f64>,
-    /// 99.9 % took no longer.
+    /// The 99.9th percentile.
     pub p999_ms: Option<f64>,
-    /// The longest.
+    /// The maximum latency.
     pub max_ms: Option<f64>,
     /// The median latency minus `limit_ms`.
     pub over_limit_ms: Option<f64>,
-    /// Which part of them took no longer than so many milliseconds: from the fastest to the slowest, with steps that get
-    /// smaller as the parts near 1.
+    /// The latency distribution as pairs of a fraction and milliseconds, from fastest to slowest. The steps shrink as
+    /// the fraction approaches 1.
     pub curve: Vec<(f64, f64)>,
 }
 
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_regions_are_as_one_that_measured_all() {
+    fn merged_tallies_equal_a_single_tally() {
         let window = window();
         let mut parts = [Tally::default(), Tally::default()];
         let mut whole = Tally::default();

@@ -26,30 +26,30 @@ use super::{Bench, Database};
 
 /// The longest gap that is allowed, milliseconds.
 const GAP_MS: f64 = 500.0;
-/// Load before the region is lost.
+/// How long the load runs before the region fails.
 const BEFORE: Duration = Duration::from_secs(2);
-/// Load while it is.
+/// How long the load runs while the region is down.
 const WHILE: Duration = Duration::from_secs(12);
-/// One get and one put of a region are due so often where no rate is asked for. Much shorter than the gap that is allowed.
+/// The default interval at which each region sends one get and one put. It is much shorter than the allowed gap.
 const EVERY: Duration = Duration::from_millis(10);
-/// Puts of each region that tell where the leader of a peer is.
+/// The number of puts per region that are used to locate a database's leader.
 const PROBES: u64 = 3;
 
 /// How a region is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// All its processes end by SIGKILL.
+    /// All its processes are killed with SIGKILL.
     Killed,
-    /// Nothing that is sent to it or by it arrives, and nobody is told.
+    /// All traffic to and from the region is silently dropped.
     BlackHoled,
 }
 
 impl Fault {
-    /// Both.
+    /// Both faults.
     pub const ALL: [Fault; 2] = [Fault::Killed, Fault::BlackHoled];
 
-    /// In words.
+    /// The fault's name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,22 +59,22 @@ impl Fault {
     }
 }
 
-/// What a loss came to for one operation in one region that is left.
+/// The effect of a region failure on one operation in one surviving region.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Gap {
     /// Get or put, at level strong.
     pub operation: Kind,
-    /// Where it was asked.
+    /// The client's region.
     pub region: String,
-    /// Only keys that the lost region wrote last; else all.
+    /// Whether this covers only the keys that the lost region wrote last, instead of all keys.
     pub written_there: bool,
-    /// The longest time without any that ended well, milliseconds.
+    /// The longest time without a successful operation, in milliseconds.
     pub longest_ms: f64,
-    /// Ended well.
+    /// The number of successful operations.
     pub done: u64,
-    /// Did not.
+    /// The number of failed operations.
     pub failed: u64,
-    /// The longest that one took that ended well, milliseconds.
+    /// The highest latency of a successful operation, in milliseconds.
     pub slowest_ms: Option<f64>,
 }
 
@@ -83,13 +83,13 @@ pub struct Gap {
 pub struct Loss {
     /// The database.
     pub target: Database,
-    /// How.
+    /// The kind of failure.
     pub fault: Fault,
-    /// Which.
+    /// The lost region.
     pub region: String,
-    /// As in runs.
+    /// The median time of a disk sync, in milliseconds.
     pub sync_p50_ms: f64,
-    /// By operation, region and keys.
+    /// The gaps by operation, region and key set.
     pub gaps: Vec<Gap>,
 }
 
@@ -104,7 +104,7 @@ impl Loss {
     }
 }
 
-/// The bars that losses decide: those of Hansa.
+/// Hansa's performance targets for region failures, with their verdicts.
 #[must_use]
 pub fn bars(losses: &[Loss]) -> Vec<Bar> {
     let mut out = Vec::new();
@@ -145,12 +145,12 @@ struct Completion {
 }
 
 impl Bench {
-    /// Loses a region under load, measures, and brings it back. Of Hansa it is the first region, which is the nearest to
-    /// all others at the default round trips; of etcd the one of the leader. The rate of `load` is that of gets, and that of puts,
-    /// in each region that is left.
+    /// Makes a region fail under load, measures the gaps, and restores the region. For Hansa this is the first region, which is
+    /// nearest to all others at the default round trips. For etcd it is the leader's region. The rate of `load` applies separately
+    /// to gets and puts in each surviving region.
     ///
     /// # Errors
-    /// When the keys can not be written, the fault can not be done, or the cluster does not settle before or after it.
+    /// When the keys cannot be written, the fault cannot be injected, or the cluster does not converge before or after it.
     pub async fn lose(&mut self, fault: Fault, load: &Load) -> Result<Loss> {
         let regions = self.setup.layout.regions;
         load.check(regions)?;
@@ -158,7 +158,7 @@ impl Bench {
             regions >= 3,
             "with {regions} regions, losing one region leaves no majority: choose 3 or more"
         );
-        // Else no key would be written by the region that is lost, or all would be.
+        // Otherwise the lost region would write either no keys or all keys.
         ensure!(
             load.keys >= regions as u64,
             "{} keys are too few: use at least one key for each of the {regions} regions",
@@ -198,7 +198,7 @@ impl Bench {
         self.peer.lose(lost, fault).await?;
         sleep(WHILE).await;
         let over = Instant::now();
-        // Nobody listens when all have ended by themselves.
+        // Sending fails if all tasks have already finished.
         let _ = stop.send(true);
         let all = async { while asking.join_next().await.is_some() {} };
         let in_time = timeout(DEADLINE + DEADLINE, all).await;
@@ -218,7 +218,7 @@ impl Bench {
         })
     }
 
-    /// The region whose puts take the least: where the leader is, if there is one.
+    /// The region with the fastest puts, which has the leader if there is one.
     async fn quickest(&self, load: &Load) -> Result<usize> {
         let mut best = (Duration::MAX, 0);
         for (region, nodes) in self.connections.iter().enumerate() {
@@ -241,7 +241,7 @@ impl Bench {
     }
 }
 
-/// What is due in one region.
+/// The scheduled operations of one region.
 struct RegionLoad {
     region: usize,
     lost: usize,
@@ -251,8 +251,8 @@ struct RegionLoad {
 }
 
 impl RegionLoad {
-    /// Begins operations when they are due, until it is told to stop; returns when all have ended. There are never more
-    /// than the deadline has room for.
+    /// Starts operations on schedule until it is stopped, and returns when all have finished. The deadline bounds the
+    /// number in flight.
     async fn ask(self, stopped: watch::Receiver<bool>) {
         let mut under_way = JoinSet::new();
         let every = self
@@ -333,15 +333,15 @@ fn gaps_of(ended: &[Completion], region: usize, name: &str, span: (Instant, Inst
     out
 }
 
-/// The longest time between two of these moments that reaches into the span. Where there is none before or behind it,
-/// the span ends the time.
+/// The longest interval between two consecutive moments that overlaps the span. Without an earlier or later moment, the
+/// interval ends at the span's boundary.
 fn longest(mut moments: Vec<Instant>, (begin, end): (Instant, Instant)) -> Duration {
     moments.sort_unstable();
     let before = moments.iter().rev().find(|it| **it <= begin);
     let mut last = before.copied().unwrap_or(begin);
     let mut longest = Duration::ZERO;
     for moment in moments.into_iter().filter(|it| *it > begin).chain([end]) {
-        // What ends behind the span began in it: nothing is due there any more.
+        // Nothing is scheduled after the span, so the time after its end does not count.
         let moment = moment.min(end);
         longest = longest.max(moment.saturating_duration_since(last));
         last = last.max(moment);
@@ -350,7 +350,7 @@ fn longest(mut moments: Vec<Instant>, (begin, end): (Instant, Instant)) -> Durat
 }
 
 impl Peer {
-    /// Takes a region away.
+    /// Makes a region fail.
     pub(super) async fn lose(&mut self, region: usize, fault: Fault) -> Result<()> {
         match self {
             Peer::Hansa(target) => lose(target.as_mut(), region, fault).await,
@@ -359,7 +359,7 @@ impl Peer {
         }
     }
 
-    /// Brings it back, and waits until all nodes hold the same.
+    /// Restores the region, and waits until all nodes converge.
     pub(super) async fn mend(&mut self) -> Result<()> {
         match self {
             Peer::Hansa(target) => mend(target.as_mut()).await?,
@@ -384,7 +384,7 @@ async fn mend<T: Target>(target: &mut T) -> Result<()> {
     target.heal().await
 }
 
-/// What takes a region away.
+/// The actions that make a region fail.
 fn actions(layout: Layout, region: usize, fault: Fault) -> Vec<Action> {
     let nodes = || 0..layout.nodes();
     let lost = nodes().filter(|node| layout.region_of(*node) == region);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_gap_reaches_into_the_span_from_before_and_to_its_end() {
+    fn the_longest_gap_may_start_before_the_span_and_stops_at_its_end() {
         let start = Instant::now();
         let at = |all: &[u64]| all.iter().map(|it| start + ms(*it)).collect::<Vec<_>>();
         let span = (start + ms(1000), start + ms(5000));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_the_lost_region_are_counted_once_more_by_themselves() {
+    fn keys_of_the_lost_region_are_also_reported_separately() {
         let start = Instant::now();
         let span = (start, start + ms(1000));
         let one = |written_there, at, well| Completion {
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_black_hole_is_in_both_directions_and_nowhere_else() {
+    fn a_black_hole_blocks_both_directions_of_only_the_regions_links() {
         let layout = Layout {
             regions: 3,
             nodes_per_region: 2,
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_region_decides_a_bar() {
+    fn the_worst_region_decides_a_target() {
         let gap = |region: &str, written_there, longest_ms| Gap {
             operation: Kind::Put,
             region: region.to_owned(),

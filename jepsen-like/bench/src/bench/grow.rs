@@ -28,47 +28,47 @@ use super::figures::median;
 use super::large::COPY_MB_PER_SECOND_MIN;
 use super::peer::Setup;
 
-/// A move has to end this soon, and a node to answer.
+/// The time limit for rebalancing, and for a node to respond.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// A node is asked this often how far a move is.
+/// The interval at which the progress of rebalancing is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What is measured.
+/// The parameters of the benchmark.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Grow {
-    /// Nodes of each region before and afterwards, and in between.
+    /// The nodes per region: first the initial and final number, then the number in between.
     pub nodes: [usize; 2],
     /// Clients of each region.
     pub clients: usize,
-    /// Seconds of writes before the first move.
+    /// Seconds of writes before the first topology change.
     pub seconds: u64,
     /// Rows that are copied.
     pub keys: u64,
     /// The length of their values.
     pub value_bytes: usize,
-    /// How often they are copied.
+    /// The number of times that the rows are copied.
     pub rounds: u64,
 }
 
-/// What `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the program.
     pub facts: Facts,
-    /// What was measured.
+    /// The parameters of the benchmark.
     pub grow: Grow,
     /// The strong writes.
     pub steady: Steady,
     /// Each round of copying.
     pub copies: Vec<Copied>,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
 impl Document {
-    /// A few lines.
+    /// A short text summary.
     #[must_use]
     pub fn text(&self) -> String {
         let [few, many] = self.grow.nodes;
@@ -85,10 +85,10 @@ impl Document {
     }
 }
 
-/// Measures both, each on a cluster of its own.
+/// Measures the strong writes and the copy rate, each on its own cluster.
 ///
 /// # Errors
-/// When a cluster does not start, refuses a change, or a move does not end.
+/// When a cluster does not start or rejects a change, or rebalancing does not finish.
 pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
     let steady = steady::measure(setup, grow).await?;
     let copies = copy::measure(setup, grow).await?;
@@ -126,7 +126,7 @@ pub async fn grow(setup: &Setup, facts: Facts, grow: Grow) -> Result<Document> {
     })
 }
 
-/// A cluster of which some nodes can be left out. Changes are asked of the first node, which always stays.
+/// A cluster that can run on a subset of its nodes. Topology changes are sent to the first node, which always stays.
 struct ElasticCluster {
     target: HansaTarget,
     admin: Admin,
@@ -139,14 +139,15 @@ impl ElasticCluster {
         Ok(ElasticCluster { target, admin })
     }
 
-    /// The nodes that a cluster with so many in each region does without.
+    /// The nodes that are unused if each region has `nodes` nodes.
     fn beyond(&self, nodes: usize) -> Vec<NodeIndex> {
         let layout = self.target.layout();
         let of_region = |region| layout.nodes_of(region).skip(nodes);
         (0..layout.regions).flat_map(of_region).collect()
     }
 
-    /// Begins the move to so many nodes and replicas in each region, at no bounded rate; the version that begins it.
+    /// Starts rebalancing to this many nodes and replicas per region, without a rate limit. Returns the topology
+    /// version that starts it.
     async fn begin(&self, nodes: usize, replicas: usize) -> Result<u64> {
         let leaves = |node| format!("nodes.{}=none", self.target.node_name(node));
         let copies =
@@ -166,7 +167,7 @@ impl ElasticCluster {
             .configuration_version)
     }
 
-    /// Returns when the move that this version began has ended.
+    /// Waits until the rebalancing that this version started has finished.
     async fn finish(&self, version: u64) -> Result<()> {
         let began = Instant::now();
         let has_ended =
@@ -177,12 +178,14 @@ impl ElasticCluster {
         Ok(())
     }
 
-    /// Leaves so many nodes in each region, with one replica. The others wait on empty disks to be added again.
+    /// Shrinks each region to `nodes` nodes and one replica. The removed nodes restart with empty disks, ready to be
+    /// added again.
     async fn shrink(&mut self, nodes: usize) -> Result<()> {
         self.finish(self.begin(nodes, 1).await?).await?;
         self.target.cluster_mut().join_from_now_on();
         let (left, cluster) = (self.beyond(nodes), self.target.cluster_mut());
-        // All end before one starts: it would take the topology of another that has not heard of the move's end.
+        // Stop all nodes before starting any. A restarted node could otherwise adopt the topology of a node that does
+        // not yet know that rebalancing has finished.
         for node in &left {
             cluster.act(Action::Kill(*node)).await?;
         }
@@ -193,7 +196,7 @@ impl ElasticCluster {
         Ok(())
     }
 
-    /// Ends the cluster, and hands on what was measured on it.
+    /// Stops the cluster, and passes the measurement through.
     async fn stop<T>(self, measured: Result<T>) -> Result<T> {
         drop(self.admin);
         let wrong = self.target.stop().await;
@@ -202,7 +205,7 @@ impl ElasticCluster {
     }
 }
 
-/// Waits until it is time to look again, unless something has been missing for too long.
+/// Sleeps until the next poll, or fails if the wait has lasted too long.
 async fn wait(since: Instant, missing: &str) -> Result<()> {
     ensure!(since.elapsed() < PATIENCE, "{missing}");
     sleep(LOOK_EVERY).await;

@@ -6,11 +6,11 @@ use hansa_jepsen_check::random::Random;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Rows of one partition where scans are asked; a page has at most as many, as YCSB's have.
+/// The rows per partition in loads with scans. As in YCSB, this is also the largest page.
 pub const ROWS: u64 = 100;
-/// Most keys: the sum behind the skew is taken over each of them.
+/// The maximum number of keys. Computing the skew takes a sum over all keys.
 pub const KEYS_MAX: u64 = 100_000_000;
-/// The steps of a number between 0 and 1: what a double can tell apart.
+/// The number of steps between 0 and 1 that an `f64` can represent exactly.
 const UNIT_STEPS: u64 = 1 << 53;
 
 /// A number in `0.0..1.0`.
@@ -34,14 +34,14 @@ pub enum Share {
 }
 
 impl Share {
-    /// Whether each key is asked for once by a region, and then no more.
+    /// Whether a region requests each key only once.
     #[must_use]
     pub fn once(self) -> bool {
         matches!(self, Share::Elsewhere | Share::Each)
     }
 }
 
-/// Ranks below a bound, the lower ones more often: the generator that YCSB uses (Gray and others, SIGMOD 1994).
+/// A Zipfian distribution of ranks below a bound, using YCSB's generator (Gray and others, SIGMOD 1994).
 #[derive(Clone, Debug)]
 pub struct Zipf {
     count: u64,
@@ -68,7 +68,7 @@ impl Zipf {
         }
     }
 
-    /// One rank.
+    /// Draws a rank.
     pub fn draw(&self, random: &mut Random) -> u64 {
         if self.theta == 0.0 {
             return random.below(self.count);
@@ -87,7 +87,7 @@ impl Zipf {
     }
 }
 
-/// How the keys of one region are drawn.
+/// The key distribution of one region.
 #[derive(Clone, Debug)]
 pub struct Keys {
     zipf: Zipf,
@@ -96,7 +96,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// The keys `0..count` of a region among so many, as they are shared. At least one for each region is needed.
+    /// One region's share of the keys `0..count`. There must be at least one key per region.
     #[must_use]
     pub fn new(count: u64, skew: f64, share: Share, (region, regions): (usize, usize)) -> Keys {
         let (first, step) = match share {
@@ -111,13 +111,13 @@ impl Keys {
         }
     }
 
-    /// How many there are.
+    /// The number of keys.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.zipf.count
     }
 
-    /// One of them. The popular ones are spread over the whole range.
+    /// Draws a key. Popular keys are spread over the whole range.
     pub fn draw(&self, random: &mut Random) -> u64 {
         let rank = self.zipf.draw(random);
         match self.zipf.theta == 0.0 {
@@ -126,12 +126,12 @@ impl Keys {
         }
     }
 
-    /// The one that was inserted so long ago as is drawn, when there are `known` keys: mostly a new one.
+    /// Draws one of `known` keys, preferring recently inserted keys.
     pub fn draw_latest(&self, known: u64, random: &mut Random) -> u64 {
         known.saturating_sub(1 + self.zipf.draw(random))
     }
 
-    /// The one at a position.
+    /// The key at a position.
     #[must_use]
     pub fn at(&self, position: u64) -> u64 {
         self.first + position * self.step
@@ -145,14 +145,14 @@ fn hash(number: u64, seed: u64) -> u64 {
 /// The name of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// What decides who holds it.
+    /// The partition key.
     pub partition: String,
-    /// Empty where there are no scans.
+    /// The sort key; empty in loads without scans.
     pub sort: String,
 }
 
 impl Place {
-    /// The name of a key, one of [`ROWS`] in its partition where scans are asked.
+    /// The name of a key. In loads with scans, it is one of [`ROWS`] rows in its partition.
     #[must_use]
     pub fn of(key: u64, rows: bool) -> Place {
         match rows {
@@ -168,8 +168,8 @@ impl Place {
     }
 }
 
-/// What a key holds, always: bytes that do not compress, drawn from its number. So a compare-and-set knows what it will
-/// find without having read it.
+/// The fixed value of a key: incompressible bytes derived from its number. A compare-and-set therefore knows the
+/// current value without a read.
 #[must_use]
 pub fn value(key: u64, bytes: usize) -> Bytes {
     let words = (1..=bytes.div_ceil(8) as u64).flat_map(|word| hash(key, word).to_le_bytes());
@@ -185,7 +185,7 @@ mod tests {
     const DRAWS: u32 = 100_000;
 
     #[test]
-    fn the_skew_is_the_one_asked_for() {
+    fn draws_follow_the_requested_skew() {
         let count = 1000;
         let zipf = Zipf::new(count, 0.99);
         let mut random = Random::new(1);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn without_skew_all_keys_are_as_likely() {
+    fn draws_are_uniform_without_skew() {
         let keys = Keys::new(10, 0.0, Share::All, (0, 3));
         let mut random = Random::new(1);
         let mut seen = [0_u32; 10];
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skewed_draw_stays_in_its_range_and_the_newest_are_the_latest() {
+    fn skewed_draws_stay_in_range_and_latest_prefers_new_keys() {
         for count in [1, 2, 3, 1000] {
             let keys = Keys::new(count, 0.99, Share::All, (0, 1));
             let mut random = Random::new(count);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_its_keys_own_and_has_the_length_asked_for() {
+    fn values_depend_on_the_key_and_have_the_requested_length() {
         for bytes in [0, 1, 8, 100] {
             assert_eq!(value(4, bytes).len(), bytes);
         }

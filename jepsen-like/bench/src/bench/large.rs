@@ -61,7 +61,7 @@ const RESTART_REPEATED_MAX: Duration = Duration::from_secs(3);
 /// The probes need only this long on an idle server.
 const UNLOADED_SECONDS_MAX: f64 = 2.0;
 
-/// What `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Document {
     version: u32,

@@ -19,52 +19,52 @@ use super::mix::{Kind, Mix, Weighted};
 use super::peer::{Connection, DEADLINE, LoadClient, LoadRequest, Peer, Setup};
 use super::schedule::{Dispatcher, DueQueue, Schedule};
 
-/// Most clients of one region.
+/// The maximum number of clients per region.
 pub const CLIENTS_MAX: usize = 4096;
-/// Longest value, bytes: what Hansa takes.
+/// The largest value that Hansa accepts, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Clients of one region that write the keys before a load.
 const WRITERS: usize = 64;
-/// How often a key is tried to be written before a load.
+/// The number of attempts to write each initial key.
 const WRITE_TRIES: u32 = 5;
-/// After the end of an open loop, what was due before goes on for so long.
+/// The time after the end of an open loop in which already scheduled operations may finish.
 const DRAIN: Duration = Duration::from_secs(5);
-/// A client whose operation failed waits for so long in a closed loop: refusals are quick and would be all there is.
+/// The pause after a failure in a closed loop. Errors return quickly, and would otherwise dominate the results.
 const AFTER_FAILURE: Duration = Duration::from_millis(10);
 
-/// What clients do.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct Load {
     /// Clients of each region.
     pub clients: Vec<usize>,
-    /// Operations a second, all clients together; `None` for a closed loop, where each client asks again when it was
-    /// answered.
+    /// Operations per second of all clients together. `None` for a closed loop, in which each client sends its next
+    /// request after a reply.
     pub rate: Option<f64>,
-    /// What does not count, before what does. Nothing where each key is asked for once.
+    /// The length of the warm-up, which is not measured. It is skipped if each key is requested only once.
     pub warm_up: Duration,
-    /// What counts.
+    /// The length of the measurement.
     pub time: Duration,
-    /// Everything that is drawn comes from it.
+    /// The seed of all random choices.
     pub seed: u64,
     /// The operations.
     pub mix: Mix,
-    /// Their levels.
+    /// The consistency levels of the operations.
     pub levels: Weighted<Level>,
-    /// Keys that are there before.
+    /// The number of keys that are written before the load.
     pub keys: u64,
-    /// How much some keys are preferred, `0.0..1.0`.
+    /// The skew of the key distribution, in `0.0..1.0`.
     pub skew: f64,
-    /// Whose keys a region asks for.
+    /// The division of the keys among the regions.
     pub share: Share,
     /// The length of values.
     pub value_bytes: usize,
 }
 
 impl Load {
-    /// Whether it can be done in so many regions.
+    /// Checks that the load is valid for this number of regions.
     ///
     /// # Errors
-    /// Names the bound that does not hold.
+    /// When a parameter is out of bounds.
     pub fn check(&self, regions: usize) -> Result<()> {
         let clients: usize = self.clients.iter().sum();
         ensure!(
@@ -105,7 +105,7 @@ impl Load {
         Ok(())
     }
 
-    /// The level at which keys are written first: keys that are asked for strongly have to be settled.
+    /// The level of the initial writes. Keys for strong operations must already be committed.
     fn first_level(&self) -> Level {
         match self.levels.has(Level::Strong) || self.mix.kinds.has(Kind::Cas) {
             true => Level::Strong,
@@ -155,17 +155,17 @@ impl Measured {
     }
 }
 
-/// What all clients of a load have in common.
+/// The state that all clients of a load share.
 struct LoadState {
     load: Load,
     /// By region.
     keys: Vec<Keys>,
     tallies: Vec<Mutex<Tally>>,
-    /// By region: the keys gone through, where each is asked for once.
+    /// The number of keys that each region has used, if each key is requested only once.
     through: Vec<AtomicU64>,
-    /// Keys that inserts were begun for, and that were there before.
+    /// The number of initial keys plus the inserts that have started.
     begun: AtomicU64,
-    /// Keys that are there.
+    /// The number of keys that exist.
     known: AtomicU64,
     window: Window,
     give_up: Instant,
@@ -176,7 +176,7 @@ impl LoadState {
         let regions = load.clients.len();
         let keys = |region| Keys::new(load.keys, load.skew, load.share, (region, regions));
         let begin = match load.share.once() {
-            // None of the keys is to be lost before it counts.
+            // Skip the warm-up, which would use up keys.
             true => begin,
             false => begin + load.warm_up,
         };
@@ -193,7 +193,7 @@ impl LoadState {
         }
     }
 
-    /// What a client of a region asks next; `None` when its keys have all been asked for.
+    /// Draws the next request for a client of a region; `None` when the region has used all its keys.
     fn draw(&self, region: usize, random: &mut Random) -> Option<LoadRequest> {
         let load = &self.load;
         let kind = load.mix.kinds.draw(random);
@@ -226,7 +226,7 @@ impl LoadState {
     }
 }
 
-/// One client, until the end.
+/// Runs one client until the load ends.
 async fn client(
     mut asker: LoadClient,
     shared: Arc<LoadState>,
@@ -255,7 +255,7 @@ async fn client(
 /// Connections to every node, by region, made on the runtime of the generator.
 ///
 /// # Errors
-/// When a node can not be reached.
+/// When a node cannot be reached.
 pub(super) async fn connect(
     peer: &Peer,
     setup: &Setup,
@@ -274,7 +274,7 @@ pub(super) async fn connect(
 /// Writes every key.
 ///
 /// # Errors
-/// When one can not be written, however often it is tried.
+/// When a key cannot be written despite retries.
 pub(super) async fn fill(
     load: &Load,
     connections: &[Vec<Connection>],
@@ -283,7 +283,7 @@ pub(super) async fn fill(
     fill_again(load, 0, connections, generator).await
 }
 
-/// Writes every key for the `round`th time, each time with other values.
+/// Writes every key for the `round`th time, with different values in each round.
 ///
 /// # Errors
 /// As [`fill`].
@@ -321,7 +321,7 @@ pub(super) async fn fill_again(
     Ok(())
 }
 
-/// Writes what is left of the keys that a region writes, together with others.
+/// Writes a region's remaining keys, sharing the work with other clients.
 async fn write_all(
     mut asker: LoadClient,
     load: Arc<Load>,
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_named() {
+    fn invalid_load_reports_the_violated_bound() {
         let good = load("a", Share::Own);
         assert!(good.check(3).is_ok());
         type Change = fn(&mut Load);
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_elsewhere_are_written_by_another_region_and_asked_for_once() {
+    fn elsewhere_keys_are_written_by_another_region_and_requested_once() {
         let load = load("put", Share::Elsewhere);
         let shared = LoadState::new(&load, Instant::now());
         let mut random = Random::new(1);

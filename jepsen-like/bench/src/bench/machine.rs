@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_takes_time_and_leaves_nothing() {
+    fn sync_measurement_takes_time_and_leaves_no_file() {
         let folder = tempfile::tempdir().unwrap();
         assert!(sync_p50(folder.path()).unwrap() > Duration::ZERO);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

@@ -18,20 +18,20 @@ pub enum Kind {
     Get,
     /// Overwrites one register.
     Put,
-    /// Overwrites one register if it holds what it holds; always strong.
+    /// Overwrites one register with a compare-and-set on its current value; always strong.
     Cas,
     /// Adds 1 to a counter.
     Incr,
     /// Reads a page of rows.
     Scan,
-    /// Writes a register that was not there.
+    /// Writes a new register.
     Insert,
     /// Reads a register, then overwrites it: one operation, two requests.
     ReadModifyWrite,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Kind; 7] = [
         Kind::Get,
         Kind::Put,
@@ -75,7 +75,7 @@ pub struct Weighted<T> {
 }
 
 impl<T: Copy + PartialEq> Weighted<T> {
-    /// These choices.
+    /// Creates a distribution from choices and their weights.
     ///
     /// # Errors
     /// When all weights are zero, one is larger than a million, or a choice is there twice.
@@ -96,7 +96,7 @@ impl<T: Copy + PartialEq> Weighted<T> {
         }
     }
 
-    /// Always this.
+    /// A distribution with a single choice.
     #[must_use]
     pub fn only(choice: T) -> Weighted<T> {
         Weighted {
@@ -105,7 +105,7 @@ impl<T: Copy + PartialEq> Weighted<T> {
         }
     }
 
-    /// One of them, by chance.
+    /// Draws a choice at random.
     pub fn draw(&self, random: &mut Random) -> T {
         let mut roll = random.below(self.total);
         let chosen = self.parts.iter().find(|(_, weight)| {
@@ -114,24 +114,24 @@ impl<T: Copy + PartialEq> Weighted<T> {
             roll = roll.saturating_sub(weight);
             hit
         });
-        // The roll is below the sum of the weights, so one of them is hit; there is a first one anyway.
+        // The roll is below the sum of the weights, so the fallback to the first choice is never used.
         chosen.map_or(self.parts[0].0, |(choice, _)| *choice)
     }
 
-    /// The part of a choice, 0 to 1.
+    /// The probability of a choice, from 0 to 1.
     #[must_use]
     pub fn share(&self, choice: T) -> f64 {
         let part = self.parts.iter().find(|(other, _)| *other == choice);
         part.map_or(0.0, |(_, weight)| f64::from(*weight) / self.total as f64)
     }
 
-    /// Whether it can be drawn.
+    /// Whether a choice can be drawn.
     #[must_use]
     pub fn has(&self, choice: T) -> bool {
         self.share(choice) > 0.0
     }
 
-    /// The part of each, by name; those that are never drawn are not named.
+    /// The probability of each choice, by name. Choices that are never drawn are omitted.
     #[must_use]
     pub fn shares(&self, name: impl Fn(T) -> &'static str) -> BTreeMap<&'static str, f64> {
         let drawn = self.parts.iter().filter(|(_, weight)| *weight > 0);
@@ -156,32 +156,32 @@ fn wrong(found: &str, known: impl Display) -> String {
     format!("{found:?} is not {known}")
 }
 
-/// Chances of levels, as `strong` or `eventual=90,strong=10`.
+/// Parses the weights of levels, such as `strong` or `eventual=90,strong=10`.
 ///
 /// # Errors
-/// Says what is no level or no weight.
+/// When a level or a weight is invalid.
 pub fn levels(text: &str) -> Result<Weighted<Level>, String> {
     let all = [Level::Eventual, Level::Session, Level::Strong];
     let named = |name: &str| all.into_iter().find(|it| level_name(*it) == name);
     Weighted::parse(text, named, "one of eventual, session, strong")
 }
 
-/// Chances of operations.
+/// The probabilities of operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mix {
     /// The operations.
     pub kinds: Weighted<Kind>,
     /// Whether reads prefer the newest keys.
     pub latest: bool,
-    /// Whether keys are drawn with a skew where nothing else is said: so are those of YCSB.
+    /// Whether keys are skewed by default, as in the YCSB workloads.
     pub skewed: bool,
 }
 
 impl Mix {
-    /// A workload of YCSB by its letter, a to f, or `get=50,put=50` and the like.
+    /// Parses a YCSB workload letter (a to f), or weights such as `get=50,put=50`.
     ///
     /// # Errors
-    /// Says what is no operation or no weight.
+    /// When an operation or a weight is invalid.
     pub fn parse(text: &str) -> Result<Mix, String> {
         let parts = match text {
             "a" => vec![(Kind::Get, 50), (Kind::Put, 50)],
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn chances_are_weights_and_wrong_ones_are_named() {
+    fn weights_are_parsed_and_invalid_weights_are_reported() {
         let drawn = drawn("get=1,cas=3,incr=0");
         assert_eq!(drawn.len(), 2, "{drawn:?}");
         assert!((drawn[0].1 - 25.0).abs() < 1.5, "{drawn:?}");

@@ -34,11 +34,11 @@ use super::keys::Place;
 use super::mix::{Kind, Mix, Weighted};
 use super::redis;
 
-/// An operation is given up after this.
+/// The timeout of an operation.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
-/// How long a connection may take to be made.
+/// The timeout for connecting.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// How long all nodes may take until they hold the same.
+/// The time limit for all nodes to converge.
 const SETTLE_WITHIN: Duration = Duration::from_secs(120);
 
 /// A database.
@@ -54,7 +54,7 @@ pub enum Database {
 }
 
 impl Database {
-    /// Its name.
+    /// The database's name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -64,7 +64,7 @@ impl Database {
         }
     }
 
-    /// Its program.
+    /// Finds the database's server program.
     ///
     /// # Errors
     /// When it is not installed or not built; says how to get it.
@@ -78,10 +78,10 @@ impl Database {
         }
     }
 
-    /// Whether it has what is asked.
+    /// Checks that the database supports the requested load.
     ///
     /// # Errors
-    /// Says what it does not have.
+    /// When the database lacks a feature that the load needs.
     pub fn check(self, setup: &Setup, mix: &Mix, levels: &Weighted<Level>) -> Result<()> {
         let Layout {
             regions,
@@ -135,12 +135,12 @@ pub struct Setup {
     pub engine: String,
     /// Whether Hansa keeps a history of changes.
     pub history: bool,
-    /// The `hansa` binary; `None` for the one beside this program.
+    /// The `hansa` binary; `None` for the binary in this program's directory.
     pub program: Option<PathBuf>,
 }
 
 impl Setup {
-    /// What Hansa is started from.
+    /// The specification of the Hansa cluster.
     #[must_use]
     pub fn spec(&self) -> Spec {
         Spec {
@@ -179,18 +179,18 @@ pub(super) enum Peer {
     Redis(Box<redis::Servers>),
 }
 
-/// Where a node is asked.
+/// The client address of a node.
 #[derive(Clone, Debug)]
 pub(super) struct NodeAddress {
     database: Database,
     region: String,
     address: SocketAddr,
-    /// Where the region finds who takes writes, if not every node does.
+    /// The address at which the region reaches the primary, if only the primary accepts writes.
     primary: Option<SocketAddr>,
 }
 
 impl Peer {
-    /// Starts it, with its data in this directory, and waits until it serves.
+    /// Starts the cluster with its data in this directory, and waits until it serves requests.
     ///
     /// # Errors
     /// When it is not installed, or does not get ready.
@@ -226,10 +226,10 @@ impl Peer {
         }
     }
 
-    /// Waits until all nodes hold the same.
+    /// Waits until all nodes converge.
     ///
     /// # Errors
-    /// When they do not in time.
+    /// When the nodes do not converge in time.
     pub(super) async fn settle(&mut self) -> Result<()> {
         let settled = match self {
             Peer::Hansa(target) => target.catch_up(SETTLE_WITHIN).await,
@@ -280,7 +280,7 @@ impl Peer {
         }
     }
 
-    /// What each node uses now.
+    /// The current resource use of each node.
     pub(super) async fn usage(&mut self) -> Vec<Usage> {
         match self {
             Peer::Hansa(target) => target.usage().await,
@@ -289,7 +289,7 @@ impl Peer {
         }
     }
 
-    /// Ends it. Says what ended by itself or not as it should.
+    /// Stops the cluster. Returns a description of each process that exited unexpectedly or did not stop cleanly.
     pub(super) async fn stop(self) -> Vec<String> {
         match self {
             Peer::Hansa(target) => target.stop().await,
@@ -308,10 +308,10 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    /// Connects on the runtime that this is awaited on, and stays there.
+    /// Connects. The connection stays on the runtime that awaits this call.
     ///
     /// # Errors
-    /// When the node can not be reached.
+    /// When the node cannot be reached.
     pub(super) async fn open(door: &NodeAddress) -> Result<Connection> {
         let url = format!("http://{}", door.address);
         match door.database {
@@ -339,7 +339,7 @@ impl Connection {
         }
     }
 
-    /// A client of its own on it.
+    /// Creates a separate client on this connection.
     pub(super) fn client(&self) -> LoadClient {
         match self {
             Connection::Hansa(client) => LoadClient::Hansa {
@@ -352,15 +352,15 @@ impl Connection {
     }
 }
 
-/// What is asked.
+/// One request of a load.
 #[derive(Clone, Debug)]
 pub(super) struct LoadRequest {
     pub(super) kind: Kind,
     pub(super) level: Level,
     pub(super) place: Place,
-    /// What the key holds, and what is written to it.
+    /// The key's current value, which is also the value to write.
     pub(super) value: Bytes,
-    /// Of a scan: how many rows.
+    /// The number of rows of a scan.
     pub(super) rows: u32,
 }
 
@@ -375,10 +375,10 @@ pub(super) enum LoadClient {
 }
 
 impl LoadClient {
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// The reason, one word.
+    /// The reason for the failure, as one word.
     pub(super) async fn ask(&mut self, asked: &LoadRequest) -> Result<(), String> {
         match self {
             LoadClient::Hansa { client, session } => ask_hansa(client, session, asked).await,
@@ -448,7 +448,7 @@ async fn ask_etcd(api: &mut KvClient<Channel>, asked: &LoadRequest) -> Result<()
     };
     let get = RangeRequest {
         key: key.clone(),
-        // etcd knows no sessions: what keeps their promises there is linearizable.
+        // etcd has no sessions, so only linearizable reads provide the session guarantees.
         serializable: asked.level == Level::Eventual,
         ..RangeRequest::default()
     };
@@ -458,7 +458,7 @@ async fn ask_etcd(api: &mut KvClient<Channel>, asked: &LoadRequest) -> Result<()
         Kind::Scan => {
             let page = RangeRequest {
                 key: Bytes::from(format!("{partition}/")),
-                // The byte behind the separator ends the partition.
+                // The byte after the separator ends the partition's range.
                 range_end: Bytes::from(format!("{partition}0")),
                 limit: asked.rows.into(),
                 ..get
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_database_does_not_have_is_refused_by_name() {
+    fn unsupported_features_are_rejected_by_name() {
         let check = |database: Database, setup: Setup, mix: &str, level: &str| {
             let mix = Mix::parse(mix).unwrap();
             let checked = database.check(&setup, &mix, &levels(level).unwrap());

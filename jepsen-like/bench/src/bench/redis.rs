@@ -36,14 +36,14 @@ pub(super) use servers::{Servers, program};
 use connection::Connection;
 use resp::Reply;
 
-/// Sets a key if it holds what is expected: `MULTI` needs two round trips for the same.
+/// Sets a key if it has the expected value. `MULTI` would need two round trips for this.
 const COMPARE_AND_SET: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) return 1 else return 0 end";
-/// Replicas that have to have a write before it is answered.
+/// The number of replicas that must have a write before the reply.
 const REPLICAS: &[u8] = b"1";
-/// The answer to what is written.
+/// The reply to a successful write.
 const OK: &[u8] = b"OK";
 
-/// The ways from one region to the servers.
+/// The connections from one region to the servers.
 #[derive(Clone)]
 pub(super) struct RegionRoutes {
     /// To the region's own server.
@@ -55,10 +55,11 @@ pub(super) struct RegionRoutes {
 }
 
 impl RegionRoutes {
-    /// Connects to a region's own server, and over its link to the primary, on the runtime that this is awaited on.
+    /// Connects to a region's local server, and over the region's link to the primary. The connections stay on the
+    /// runtime that awaits this call.
     ///
     /// # Errors
-    /// When one does not answer.
+    /// When a node does not respond.
     pub(super) async fn open(
         own: SocketAddr,
         primary: SocketAddr,
@@ -71,7 +72,7 @@ impl RegionRoutes {
         })
     }
 
-    /// A client of its own on them.
+    /// Creates a separate client on these connections.
     pub(super) fn client(&self) -> RedisClient {
         RedisClient {
             ways: self.clone(),
@@ -80,18 +81,18 @@ impl RegionRoutes {
     }
 }
 
-/// One client. Reads share the connections of their region. `WAIT` keeps all that comes behind it on its connection
-/// waiting, so a client that needs it has one of its own.
+/// One client. Reads share their region's connections. `WAIT` blocks all later commands on its connection, so a client
+/// that uses it has its own connection.
 pub(super) struct RedisClient {
     ways: RegionRoutes,
     waiting: Option<Connection>,
 }
 
 impl RedisClient {
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// The reason, one word.
+    /// The reason for the failure, as one word.
     pub(super) async fn ask(&mut self, asked: &LoadRequest) -> Result<(), String> {
         let answer = timeout(DEADLINE, self.answer(asked)).await;
         answer.unwrap_or_else(|_| Err("DEADLINE".to_owned()))
@@ -155,7 +156,7 @@ impl RedisClient {
             Ok(other) => Err(unexpected(other)),
             Err(why) => {
                 let why = why.clone();
-                // It is of no use any more.
+                // The connection is no longer usable.
                 self.waiting = None;
                 Err(why)
             }
@@ -163,7 +164,7 @@ impl RedisClient {
     }
 }
 
-/// Commands in one piece.
+/// Encodes several commands into one buffer.
 fn commands(all: &[&[&[u8]]]) -> Bytes {
     let mut out = BytesMut::new();
     for parts in all {
@@ -172,18 +173,18 @@ fn commands(all: &[&[&[u8]]]) -> Bytes {
     out.freeze()
 }
 
-/// Whether the answer to a write says that it was done.
+/// Checks that the replies to a write report success.
 fn written(replies: &[Reply]) -> Result<(), String> {
     match replies {
         [Reply::Status(said)] if said[..] == *OK => Ok(()),
-        // A compare-and-set says whether its condition held; a counter what it counts now, which is never 0.
+        // A compare-and-set returns 0 if its condition failed. An increment returns the new total, which is never 0.
         [Reply::Integer(0)] => Err("CONDITION_FAILED".to_owned()),
         [Reply::Integer(_)] => Ok(()),
         other => Err(unexpected(other)),
     }
 }
 
-/// Why replies are not what was asked for: the first word of the first error among them.
+/// The reason for unexpected replies: the first word of the first error.
 fn unexpected(replies: &[Reply]) -> String {
     let errors = replies.iter().filter_map(|reply| match reply {
         Reply::Error(said) => said.split(' ').next(),
@@ -195,7 +196,7 @@ fn unexpected(replies: &[Reply]) -> String {
         .unwrap_or_else(|| "UNEXPECTED_REPLY".to_owned())
 }
 
-/// The name of a key. Counters have names of their own, since a register is no number.
+/// The name of a key. Counters use separate names, because a register's value is not a number.
 fn name(place: &Place, kind: Kind) -> Vec<u8> {
     let first = if kind == Kind::Incr { "c" } else { "r" };
     format!("{first}/{}/{}", place.partition, place.sort).into_bytes()
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_done_only_if_its_answer_says_so() {
+    fn a_write_succeeds_only_if_its_reply_confirms_it() {
         assert_eq!(written(&[Reply::Status(Bytes::from_static(b"OK"))]), Ok(()));
         assert_eq!(written(&[Reply::Integer(1)]), Ok(()));
         let why = |reply| written(&[reply]).unwrap_err();
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_and_registers_do_not_meet() {
+    fn counters_and_registers_have_distinct_keys() {
         let place = Place::of(7, false);
         assert_ne!(name(&place, Kind::Incr), name(&place, Kind::Put));
         assert_eq!(name(&place, Kind::Get), name(&place, Kind::Cas));

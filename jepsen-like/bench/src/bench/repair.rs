@@ -17,7 +17,7 @@ use super::machine::cpu_of_thread;
 
 mod merkle;
 
-/// How many rows differ, and so many bytes may each cost.
+/// Pairs of the number of differing rows and the maximum bytes per differing row.
 const SIZES: [(usize, f64); 5] = [
     (10, 48.0),
     (100, 40.0),
@@ -26,38 +26,38 @@ const SIZES: [(usize, f64); 5] = [
     (100_000, 40.0),
 ];
 
-/// What one way to find differences costs, medians.
+/// The median costs of one method of finding differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cost {
     /// On the wire, for each row that differs.
     pub bytes_per_difference: f64,
-    /// Questions that wait for an answer.
+    /// The number of round trips.
     pub rounds: f64,
-    /// Processor time to make all that is compared from one replica's items.
+    /// The CPU time to build the sketch or tree from one replica's items.
     pub encode_ms: f64,
-    /// Processor time to compare.
+    /// The CPU time of the comparison.
     pub decode_ms: f64,
 }
 
-/// What it costs at one number of rows that differ.
+/// The costs for one number of differing rows.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Point {
-    /// Rows that differ: a third each is only here, only there, and there in another state.
+    /// The number of differing rows. A third each exists only locally, exists only remotely, or has different states.
     pub differences: usize,
     /// Data sets that were drawn.
     pub runs: usize,
     /// Symbols of the sketch, for each row that differs.
     pub symbols_per_difference: f64,
-    /// By a sketch.
+    /// The cost with a sketch.
     pub sketch: Cost,
-    /// By a Merkle tree.
+    /// The cost with a Merkle tree.
     pub merkle: Cost,
 }
 
-/// All that was measured: what `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine.
     pub facts: Facts,
@@ -65,14 +65,14 @@ pub struct Document {
     pub keys: u64,
     /// By number of rows that differ.
     pub points: Vec<Point>,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
-/// Measures all sizes of difference that so many rows can have.
+/// Measures each number of differences that fits this number of rows.
 ///
 /// # Errors
-/// When a difference is not found, or another one.
+/// When a method misses a difference or reports a wrong difference.
 pub fn measure(command: String, keys: u64, seed: u64) -> Result<Document> {
     let facts = Facts::of_machine(command);
     let sizes = SIZES.iter().map(|(differences, _)| *differences);
@@ -136,7 +136,7 @@ impl Replicas {
     }
 }
 
-/// What one data set gave: sums, not yet for each difference.
+/// The total costs for one data set, not yet divided by the number of differences.
 #[derive(Clone, Copy, Debug, Default)]
 struct ComparisonCost {
     symbols: u32,
@@ -148,7 +148,7 @@ struct ComparisonCost {
 
 impl Point {
     fn measure(keys: u64, differences: usize, seed: u64) -> Result<Point> {
-        // How long a sketch gets varies, by less the more it has to tell.
+        // The length of a sketch varies more with few differences, so those sizes need more runs.
         let runs = match differences {
             ..1000 => 15,
             1000..10_000 => 7,
@@ -184,8 +184,8 @@ impl Cost {
     }
 }
 
-/// As replicas do it that keep no symbols: each pass over all items makes the stream four times as long. What follows the
-/// symbol with which all is known is not counted.
+/// Compares like replicas that cache no symbols: each pass over all items makes the stream four times as long. Symbols
+/// after the point at which decoding completes are not counted.
 fn by_sketch(replicas: &Replicas) -> Result<ComparisonCost> {
     let mut spent = ComparisonCost {
         rounds: 1,
@@ -194,7 +194,7 @@ fn by_sketch(replicas: &Replicas) -> Result<ComparisonCost> {
     let mut difference = Difference::new();
     let (mut ours, mut theirs) = (Symbols::kept(), Symbols::kept());
     loop {
-        // The other one does the same at the same time.
+        // The other replica does the same work in parallel.
         replicas.here.iter().for_each(|item| ours.add(*item));
         let begun = cpu_of_thread();
         replicas.there.iter().for_each(|item| theirs.add(*item));
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sketch_costs_what_differs_and_a_tree_what_there_is() {
+    fn sketch_cost_depends_on_differences_and_tree_cost_on_data_size() {
         let small = Point::measure(300, 100, 1).unwrap();
         let large = Point::measure(6000, 100, 1).unwrap();
         for point in [small, large] {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_are_missed_where_bytes_are_too_many_and_undecided_where_none_were_counted() {
+    fn targets_are_missed_with_too_many_bytes_and_undecided_without_data() {
         let point = |differences, bytes_per_difference| Point {
             differences,
             runs: 1,

@@ -15,8 +15,8 @@ use tokio::sync::{Mutex, mpsc};
 use super::keys::unit;
 use super::machine::GENERATOR_THREAD;
 
-/// Operations that are due and that no client has begun, kept at most; later ones wait with the thread that knows when
-/// they were due.
+/// The maximum number of queued operations that no client has started. The dispatcher thread holds later operations,
+/// with their scheduled times.
 const WAITING_MAX: usize = 1024;
 
 /// Arrivals at random with a mean rate: the gaps are exponential.
@@ -28,7 +28,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// So many a second, more than 0.
+    /// A schedule with `rate` operations per second, which must be positive.
     #[must_use]
     pub fn new(rate: f64, seed: u64) -> Schedule {
         Schedule {
@@ -42,7 +42,7 @@ impl Schedule {
 impl Iterator for Schedule {
     type Item = Duration;
 
-    /// When the next operation is due, after the begin.
+    /// The time of the next operation, relative to the start.
     fn next(&mut self) -> Option<Duration> {
         let gap = -(1.0 - unit(&mut self.random)).ln() / self.rate;
         self.after += gap;
@@ -50,18 +50,18 @@ impl Iterator for Schedule {
     }
 }
 
-/// What is due in one region. Clones take from the same.
+/// The queue of one region's scheduled operations. Clones share the queue.
 #[derive(Clone, Debug)]
 pub(super) struct DueQueue(Arc<Mutex<mpsc::Receiver<Instant>>>);
 
 impl DueQueue {
-    /// The next operation, once it is due; `None` when there is none any more.
+    /// Waits for the next scheduled operation; `None` after the last.
     pub(super) async fn next(&self) -> Option<Instant> {
         self.0.lock().await.recv().await
     }
 }
 
-/// Hands out what is due, until nothing is or nobody takes it.
+/// Dispatches scheduled operations until the schedule ends or the queue is closed.
 #[derive(Debug)]
 pub(super) struct Dispatcher {
     thread: JoinHandle<()>,
@@ -69,10 +69,10 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Begins to hand out what the schedule says between `begin` and `end`.
+    /// Starts dispatching the operations that are scheduled between `begin` and `end`.
     ///
     /// # Errors
-    /// When the thread can not be started.
+    /// When the thread cannot be started.
     pub(super) fn start(
         schedule: Schedule,
         begin: Instant,
@@ -98,7 +98,7 @@ impl Dispatcher {
         Ok((Dispatcher { thread, refused }, due))
     }
 
-    /// How many operations no client took. To be asked when all clients are gone and the end has passed.
+    /// The number of operations that no client started. Call this after the end, when all clients have finished.
     pub(super) async fn left(self, due: DueQueue) -> u64 {
         let mut left = 0;
         let mut waiting = due.0.lock().await;
@@ -106,8 +106,8 @@ impl Dispatcher {
         while waiting.recv().await.is_some() {
             left += 1;
         }
-        // Nobody takes anything any more, so the thread is through at once. One that panicked has handed out nothing
-        // more, and what it counted stands.
+        // The queue is closed, so the thread finishes immediately. If it panicked, it dispatched nothing more, and the
+        // count so far is still valid.
         let ended = tokio::task::spawn_blocking(|| self.thread.join()).await;
         drop(ended);
         left + self.refused.load(Ordering::Relaxed)
@@ -119,13 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_loop_keeps_its_rate_and_does_not_tick() {
+    fn an_open_loop_keeps_its_rate_with_exponential_gaps() {
         let rate = 500.0;
         let due: Vec<Duration> = Schedule::new(rate, 3).take(50_000).collect();
         assert!(due.is_sorted());
         let seconds = due[due.len() - 1].as_secs_f64();
         assert!((due.len() as f64 / seconds / rate - 1.0).abs() < 0.03);
-        // Of exponential gaps 1 - 1/e is shorter than the mean.
+        // A fraction of 1 - 1/e of exponential gaps is shorter than the mean.
         let short = due
             .windows(2)
             .filter(|it| (it[1] - it[0]).as_secs_f64() < 1.0 / rate);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn what_is_due_is_handed_out_once_and_the_rest_is_counted() {
+    async fn operations_are_dispatched_once_and_unstarted_ones_are_counted() {
         let begin = Instant::now();
         let end = begin + Duration::from_millis(300);
         let planned: Vec<Instant> = Schedule::new(1000.0, 5)

@@ -15,9 +15,9 @@ use super::turns::{
     Action, Cluster, Document, Figures, Load, Operation, PATIENCE, Samples, run_client, stop,
 };
 
-/// The Pipes of a user who asks too much, and what is open on each: as much as a node allows.
+/// The number of Pipes of an overloading user, and the open requests on each. These are the most that a node allows.
 const FULL_PIPES: [usize; 2] = [16, 1024];
-/// The gets of one client of another user, without that one and beside it.
+/// The loads of another user's single client, without and with the overloading user.
 const MODEST: [&str; 2] = ["get, one client", "get, crowded"];
 /// The operation of most loads that read.
 const GETS: Operation = Operation {
@@ -35,18 +35,18 @@ const PERSONAL_GETS: Operation = Operation {
     keyspace: Spec::PERSONAL,
     ..GETS
 };
-/// The token of the user who asks, and what `sha256sum` makes of it.
+/// The benchmark user's token, and its SHA-256 hash.
 const TOKEN: [&str; 2] = [
     "hansa_bench",
     "b52717cf4aa037ef238b94ff65a9a8ac19706ef3185fa6c3b8700a373d5bacc0",
 ];
 
-/// The clusters: with nothing, with TLS, rules and audit log, and with encrypted stores.
+/// The clusters: without security; with TLS, access rules and an audit log; and with encrypted stores.
 const PLAIN: usize = 0;
 const SECURED: usize = 1;
 const ENCRYPTED: usize = 2;
 
-/// The loads, in groups of those that are compared with each other.
+/// The loads, grouped for comparison.
 const LOADS: [&[Load]; 3] = [
     &[
         Load::new("put, secured", SECURED, PUTS),
@@ -105,12 +105,12 @@ pub async fn compare(setup: &Setup, facts: Facts, count: u64, time: Duration) ->
 }
 
 impl Cluster {
-    /// The gets of one client, while another user keeps so many Pipes to its node full.
+    /// Measures one client's gets while another user saturates `pipes` Pipes to the same node.
     async fn beside(&self, pipes: usize, time: Duration) -> Result<Figures> {
         let cluster = self.target.cluster();
         let root = cluster.certs().context("the cluster has no certificates")?;
         let url = cluster.url(0);
-        // Tasks of their own runtime: else the one client would wait behind them here, not in the node.
+        // Use a separate runtime, or the single client would queue behind these tasks here instead of in the node.
         let crowd = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -147,7 +147,7 @@ impl Cluster {
     }
 }
 
-/// A user with a rate that it never reaches, and two grants, of which the second one counts.
+/// Access rules for a user with a rate limit that it never reaches, and two grants, of which the second applies.
 fn rules() -> String {
     let grant = |prefix| json!({"may": ["read", "write"], "keyspace": REGISTERS, "prefix": prefix, "levels": ["eventual"]});
     let token = json!({"id": "bench", "sha256": TOKEN[1], "until": u32::MAX});

@@ -13,46 +13,47 @@ use super::keys::Place;
 use super::load::{self, Load};
 use super::{Bench, Peer};
 
-/// A key of 14 bytes with a value of 100 may take so much: 200 MB for a million.
+/// The maximum space amplification for 14-byte keys with 100-byte values: 200 MB for a million keys.
 const TIMES_ONCE_MAX: f64 = 200.0 / 114.0;
-/// The same after it was overwritten.
+/// The maximum space amplification after overwrites.
 const TIMES_OVERWRITTEN_MAX: f64 = 3.0;
-/// Sizes are looked at this often.
+/// The interval at which disk usage is sampled.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A node looks every minute whether there is something to merge, and does so when little was written in that minute.
+/// How long sizes must stay unchanged. A node checks every minute for files to compact, and compacts them if little was
+/// written in that minute.
 const STEADY_FOR: Duration = Duration::from_secs(150);
-/// Sizes that change by less than this part are the same: a node writes a little all the time.
+/// Sizes that differ by less than this fraction count as equal, because a node always writes a little.
 const SAME_WITHIN: f64 = 0.01;
 
-/// What `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the program.
     pub facts: Facts,
-    /// How many.
+    /// The number of keys.
     pub keys: u64,
-    /// Names and values, once, bytes.
+    /// The size of one copy of all keys and values, in bytes.
     pub live_bytes: u64,
-    /// How often each was overwritten.
+    /// The number of overwrites of each key.
     pub overwrites: u64,
-    /// What each node has on its disk after keys were written once, bytes.
+    /// Disk usage after each key was written once.
     pub written_once: Sizes,
-    /// The same after the last time they were overwritten.
+    /// Disk usage after the last overwrite.
     pub overwritten: Sizes,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
-/// What the data of each node takes, bytes.
+/// The disk usage of each node, in bytes.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sizes {
     /// Right after the last write.
     pub at_once: Vec<u64>,
-    /// When nodes had merged their files.
+    /// After the nodes had compacted their files.
     pub merged: Vec<u64>,
-    /// How long it took until sizes stayed as they are, seconds.
+    /// The time until the sizes stopped changing, in seconds.
     pub after_seconds: f64,
 }
 
@@ -73,7 +74,7 @@ impl Sizes {
 }
 
 impl Document {
-    /// A few lines.
+    /// A short text summary.
     #[must_use]
     pub fn text(&self) -> String {
         format!(
@@ -88,10 +89,10 @@ impl Document {
 }
 
 impl Bench {
-    /// Writes the keys of `load`, overwrites each, and looks at the disks after either, once nothing changes there any more.
+    /// Writes the keys of `load` and then overwrites them. After each phase, measures the disk usage once it is stable.
     ///
     /// # Errors
-    /// When the load can not be done, the cluster does not settle, or a disk still changes after `within`.
+    /// When the load fails, the cluster does not converge, or disk usage still changes after `within`.
     pub async fn fill_disks(
         &mut self,
         facts: Facts,
@@ -142,7 +143,7 @@ impl Peer {
         self.usage().await.iter().map(|node| node.disk).collect()
     }
 
-    /// Waits until all nodes hold the same and their disks stay as they are.
+    /// Waits until all nodes converge and their disk usage is stable.
     async fn merged(&mut self, within: Duration) -> Result<Sizes> {
         self.settle().await?;
         let began = Instant::now();

@@ -20,18 +20,18 @@ use super::document::{Facts, VERSION};
 use super::figures::median;
 use super::peer::{Database, Peer, Setup};
 
-/// Nothing takes so long.
+/// A generous timeout for every step.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two puts, for each reader to wait again; and at least.
+/// The pause between two puts, so that readers are waiting again: the time per reader, and the minimum.
 const PAUSE: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(3)];
-/// Puts that are under way at once while history is written.
+/// The number of concurrent puts while the history is written.
 const AT_ONCE: usize = 256;
-/// How often it is replayed.
+/// The number of times that the history is replayed.
 const REPLAYS: usize = 3;
-/// Of so many puts to one reader, one is made for all of them.
+/// The run with all readers makes one put for this many puts of the run with one reader.
 const FEWER: usize = 50;
 
-/// What is measured.
+/// The parameters of the benchmark.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Streams {
     /// Puts that one reader waits for.
@@ -42,31 +42,31 @@ pub struct Streams {
     pub replayed: usize,
 }
 
-/// What came of one database; times in milliseconds from when a put was sent.
+/// The results of one database. Times are in milliseconds from sending a put.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
-    /// Until its answer: p50 and p99.
+    /// Until the put's reply: p50 and p99.
     pub answer_ms: [f64; 2],
-    /// Until the only reader has it.
+    /// Until a single reader receives the change: p50 and p99.
     pub change_ms: [f64; 2],
-    /// Until the last of all readers has it, p50.
+    /// Until the last of all readers receives the change: p50.
     pub last_reader_ms: f64,
-    /// Changes a second from history; Redis is not asked.
+    /// Changes replayed from history per second; not measured for Redis.
     pub replayed_per_second: Option<f64>,
 }
 
-/// What `--json` prints.
+/// The output of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Document {
-    /// Of this format.
+    /// The version of this format.
     pub version: u32,
     /// The machine and the programs.
     pub facts: Facts,
-    /// What was measured.
+    /// The parameters of the benchmark.
     pub streams: Streams,
-    /// What came of each database, by its name.
+    /// The results of each database, by name.
     pub measured: BTreeMap<&'static str, Measured>,
-    /// What was to come of it.
+    /// The performance targets and their verdicts.
     pub bars: Vec<Bar>,
 }
 
@@ -94,7 +94,7 @@ impl Document {
 /// Measures one database after the other.
 ///
 /// # Errors
-/// When one does not start, refuses something, or does not tell a change.
+/// When a database does not start, rejects a request, or does not deliver a change.
 pub async fn measure(
     setup: &Setup,
     facts: Facts,
@@ -118,7 +118,7 @@ pub async fn measure(
     })
 }
 
-/// Those whose databases were measured.
+/// The performance targets whose databases were measured.
 fn bars(measured: &BTreeMap<&str, Measured>) -> Vec<Bar> {
     let [ours, etcd, redis] =
         [Database::Hansa, Database::Etcd, Database::Redis].map(|it| measured.get(it.name()));
@@ -189,7 +189,7 @@ fn percentiles(mut times: Vec<Duration>) -> [f64; 2] {
     })
 }
 
-/// One put after the other: how long each took to be answered, and to reach the last of so many readers.
+/// Sends puts sequentially. Returns the time until each reply, and until the last reader received the change.
 async fn tell(
     writer: &Writer,
     readers: usize,

@@ -6,18 +6,18 @@ use serde::Serialize;
 
 use super::{ALL_REGIONS, CLIENTS_MAX, Database, Run, keys};
 
-/// Most sizes.
+/// The maximum number of values in a sweep.
 const VALUES_MAX: usize = 16;
-/// Most regions, as without a series.
+/// The maximum number of regions, the same as without a sweep.
 pub const REGIONS_MAX: u64 = 7;
-/// Most nodes of a region, as without a series.
+/// The maximum number of nodes per region, the same as without a sweep.
 pub const NODES_PER_REGION_MAX: u64 = 5;
 
-/// What is varied.
+/// The parameter that is varied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Dimension {
-    /// Keys that are written before.
+    /// The number of keys that are written before the load.
     Keys,
     /// Clients of each region.
     Clients,
@@ -35,7 +35,7 @@ impl Dimension {
         Dimension::NodesPerRegion,
     ];
 
-    /// Its name, which is that of the option it takes the place of.
+    /// The parameter's name, which is also the name of the option that it overrides.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -56,20 +56,20 @@ impl Dimension {
     }
 }
 
-/// What is varied, and its sizes, growing.
+/// A parameter and its values, in increasing order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sweep {
-    /// What is varied.
+    /// The parameter that is varied.
     pub dimension: Dimension,
-    /// Its sizes.
+    /// The parameter's values.
     pub values: Vec<u64>,
 }
 
 impl Sweep {
-    /// `keys=1000,10000` and the like.
+    /// Parses a sweep such as `keys=1000,10000`.
     ///
     /// # Errors
-    /// Says what is no dimension, or no size of it.
+    /// When the parameter or one of its values is invalid.
     pub fn parse(text: &str) -> Result<Sweep, String> {
         let wrong = |found: &str, known: &dyn Display| format!("{found:?} is not {known}");
         let (name, values) = text.split_once('=').unwrap_or((text, ""));
@@ -104,14 +104,14 @@ impl Sweep {
     }
 }
 
-/// What came of a sweep.
+/// The results of a sweep.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Series {
-    /// What was varied.
+    /// The parameter that is varied.
     pub dimension: Dimension,
     /// In the order in which they were measured.
     pub points: Vec<Point>,
-    /// What there was no time for.
+    /// The sizes that were skipped for lack of time.
     pub not_measured: Vec<NotMeasured>,
 }
 
@@ -122,17 +122,17 @@ pub struct Point {
     pub value: u64,
     /// The database.
     pub target: Database,
-    /// Operations that ended well a second, all together.
+    /// The total number of successful operations per second.
     pub per_second: f64,
-    /// Half of the operations took no longer, of the kind that takes longest; `None` when none ended well.
+    /// The median latency of the slowest kind of operation; `None` if no operation succeeded.
     pub p50_ms: Option<f64>,
-    /// As `p50_ms`, of 99 %.
+    /// Like `p50_ms`, for the 99th percentile.
     pub p99_ms: Option<f64>,
-    /// As in runs.
+    /// The CPU time of all server processes per operation.
     pub server_cpu_us_per_op: Option<f64>,
-    /// Memory of the node that has most, bytes.
+    /// The highest resident memory of any node, in bytes.
     pub resident_bytes: u64,
-    /// What the data of the node that has most takes on disk, bytes.
+    /// The highest disk usage of any node, in bytes.
     pub disk_bytes: u64,
 }
 
@@ -148,7 +148,7 @@ pub struct NotMeasured {
 }
 
 impl Point {
-    /// What a run says of its size.
+    /// Summarizes the run at one size.
     #[must_use]
     pub fn of(value: u64, run: &Run) -> Point {
         let rows = || run.rows.iter().filter(|row| row.region == ALL_REGIONS);
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_names_what_is_varied_and_its_sizes() {
+    fn a_sweep_parses_its_parameter_and_values() {
         let sweep = Sweep::parse("nodes-per-region=1,3").unwrap();
         assert_eq!(sweep.dimension, Dimension::NodesPerRegion);
         assert_eq!(sweep.values, [1, 3]);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_point_is_of_all_operations_in_all_regions_and_of_the_largest_node() {
+    fn a_point_summarizes_all_operations_and_the_largest_node() {
         let rows = vec![
             row(Kind::Get, "us-east", 1.0, 10.0),
             row(Kind::Get, ALL_REGIONS, 1.0, 30.0),

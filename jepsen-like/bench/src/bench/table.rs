@@ -7,7 +7,7 @@ use super::gaps::Loss;
 use super::sweep::Series;
 use super::{GENERATOR_BUSY_MAX, Row, Run, repair};
 
-/// A table of runs of one load on several databases, side by side, with what it cost below.
+/// A table that compares one load on several databases, followed by the resource use.
 #[must_use]
 pub fn side_by_side(runs: &[&Run]) -> String {
     let mut out = String::new();
@@ -50,7 +50,7 @@ pub fn side_by_side(runs: &[&Run]) -> String {
     for run in runs {
         lines.extend(run.rows.iter().map(|row| (row, *run)));
     }
-    // Regions in the order of the cluster, all of them last; for each the databases.
+    // Sort by region in cluster order, with the total last, and then by database.
     let place = |row: &Row| {
         let rows = runs.iter().flat_map(|run| &run.rows);
         let regions: Vec<&str> = rows.map(|row| row.region.as_str()).collect();
@@ -177,7 +177,7 @@ pub fn growth(series: &Series) -> String {
     out
 }
 
-/// A table of what it costs to find out what two replicas hold differently.
+/// A table of the cost of finding the rows that differ between two replicas.
 #[must_use]
 pub fn repair(document: &repair::Document) -> String {
     let mut out = String::new();

@@ -36,10 +36,10 @@ pub struct AgeArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, ends, or does not settle.
+/// When a cluster cannot be started, exits, or does not converge.
 pub fn age(args: &AgeArgs) -> Result<bool> {
     let mut setup = three_regions(args.bin.clone());
     setup.layout.nodes_per_region = args.nodes.into();

@@ -203,7 +203,7 @@ pub(super) fn three_regions(program: Option<PathBuf>) -> Setup {
     }
 }
 
-/// The length of values on a command line.
+/// Parses a value size from the command line.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     let bytes = text.parse().ok().filter(|it| *it <= VALUE_BYTES_MAX);
     bytes.ok_or_else(|| format!("0 to {VALUE_BYTES_MAX}"))
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_series_changes_one_thing_and_leaves_the_others() {
+    fn a_series_varies_only_one_parameter() {
         let args = parse("--series clients=1,64 --keys 50 --clients 5").unwrap();
         let sweep = args.series.clone().unwrap();
         let at = args.at(sweep.dimension, 64);
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_options_are_named() {
+    fn invalid_options_are_reported() {
         let uneven = parse("--wan 1,2").unwrap().setup().unwrap_err();
         assert!(uneven.to_string().contains("2 round trips for 3 pairs"));
         let negative = parse("--wan=-1").unwrap().setup().unwrap_err();

@@ -16,7 +16,7 @@ use crate::bench::{Bench, Database, Load};
 const SECONDS_MAX: u64 = 24 * 3600;
 /// Clients of each region.
 const CLIENTS: usize = 16;
-/// Keys that are there before.
+/// The number of keys that are written before the partition.
 const KEYS: u64 = 1000;
 
 /// Options of `bench cut`.
@@ -39,10 +39,10 @@ pub struct CutArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, ends under load, or does not settle.
+/// When a cluster cannot be started, exits under load, or does not converge.
 pub fn cut(args: &CutArgs) -> Result<bool> {
     let setup = three_regions(args.bin.clone());
     let load = args.load(setup.layout.regions)?;

@@ -11,7 +11,7 @@ use crate::bench::document::Facts;
 use crate::bench::grow::{self, Grow};
 use crate::bench::keys::KEYS_MAX;
 
-/// Nodes that each region gets, and gives up again.
+/// The number of nodes that are added to each region and then removed.
 const MORE: usize = 2;
 
 /// Options of `bench grow`.
@@ -43,10 +43,10 @@ pub struct GrowArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, refuses a change, or a move does not end.
+/// When a cluster cannot be started or rejects a change, or rebalancing does not finish.
 pub fn grow(args: &GrowArgs) -> Result<bool> {
     let setup = three_regions(args.bin.clone());
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);

@@ -7,7 +7,7 @@ use super::bench::{command, none_missed};
 use crate::bench::repair;
 use crate::bench::table;
 
-/// Most rows: two replicas of them take a few hundred MB.
+/// The maximum number of rows. Two replicas of this size need a few hundred MB.
 const KEYS_MAX: u64 = 10_000_000;
 
 /// Options of `bench repair`.
@@ -24,10 +24,10 @@ pub struct RepairArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a difference is not found, or another one.
+/// When a method misses a difference or reports a wrong difference.
 pub fn repair(args: &RepairArgs) -> Result<bool> {
     let document = repair::measure(command(), args.keys, args.seed)?;
     if args.json {

@@ -28,10 +28,10 @@ pub struct SecurityArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, or refuses an operation.
+/// When a cluster cannot be started, or rejects an operation.
 pub fn security(args: &SecurityArgs) -> Result<bool> {
     let setup = three_regions(args.bin.clone());
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);

@@ -12,7 +12,7 @@ use crate::bench::keys::{KEYS_MAX, Share};
 use crate::bench::mix::{self, Mix};
 use crate::bench::{Bench, Database, Load};
 
-/// Each key is overwritten so often at most.
+/// The maximum number of overwrites of each key.
 const OVERWRITES_MAX: u64 = 100;
 
 /// Options of `bench space`.
@@ -38,13 +38,13 @@ pub struct SpaceArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a cluster can not be started, ends under load, or does not become quiet.
+/// When a cluster cannot be started, exits under load, or does not become idle.
 pub fn space(args: &SpaceArgs) -> Result<bool> {
     let mut setup = three_regions(args.bin.clone());
-    // History takes what it is given, whatever the data.
+    // The change history fills its own budget regardless of the data size, so exclude it.
     setup.history = false;
     let load = args.load(setup.layout.regions)?;
     let facts = Facts::gather(command(), &[Database::Hansa], &setup);

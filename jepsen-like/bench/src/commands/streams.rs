@@ -33,10 +33,10 @@ pub struct StreamsArgs {
     json: bool,
 }
 
-/// Measures, prints, and says whether no bar was missed.
+/// Runs the benchmark and prints the results. Returns false if a target was missed.
 ///
 /// # Errors
-/// When a database can not be started, or does not tell a change.
+/// When a database cannot be started, or does not deliver a change.
 pub fn streams(args: &StreamsArgs) -> Result<bool> {
     let mut setup = three_regions(args.bin.clone());
     setup.layout.regions = 1;

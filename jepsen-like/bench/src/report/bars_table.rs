@@ -7,12 +7,12 @@ use super::{NAME_MAX, none};
 use crate::bench::bars::{Bar, SYNC_MAX_MS, Verdict};
 use crate::bench::document::Document;
 
-/// Bars that are shown, at most.
+/// The maximum number of targets that are shown.
 const BARS_MAX: usize = 200;
-/// The width of a gauge, in the units of its view box; its bound stands at two thirds.
+/// The width of a gauge, in the units of its view box. The bound is drawn at two thirds of the width.
 const GAUGE: f64 = 120.0;
 
-/// The section; nothing where no bar was asked for.
+/// Renders the section, which is empty if there are no targets.
 pub(super) fn section(document: &Document) -> String {
     if document.bars.is_empty() {
         return String::new();
@@ -64,7 +64,7 @@ fn line(bar: &Bar) -> String {
     )
 }
 
-/// Three digits that count.
+/// Formats a value with three significant digits.
 fn quantity(value: f64) -> String {
     match value.abs() {
         v if v < 10.0 => format!("{value:.2}"),
@@ -73,7 +73,7 @@ fn quantity(value: f64) -> String {
     }
 }
 
-/// How near to its bound a bar is.
+/// A gauge that shows how close a measurement is to its bound.
 fn gauge(bar: &Bar, class: &str) -> String {
     let Some(measured) = bar.measured.filter(|_| bar.bound > 0.0) else {
         return String::new();

@@ -12,12 +12,12 @@ use crate::bench::{ALL_REGIONS, Row, Run};
 
 /// Lines of one figure, at most.
 const LINES_MAX: usize = 24;
-/// Patterns of lines there are in the style.
+/// The number of line patterns in the style sheet.
 const PATTERNS: usize = 7;
 const TOP: f64 = 12.0;
 const HEIGHT: f64 = 210.0;
 const BOTTOM: f64 = 26.0;
-/// Percentiles that have a tick, and the part that is slower.
+/// The percentiles that have a tick, each with the fraction of slower operations.
 const TICKS: [(&str, f64); 8] = [
     ("0 %", 1.0),
     ("50 %", 0.5),
@@ -28,10 +28,10 @@ const TICKS: [(&str, f64); 8] = [
     ("99.999 %", 1e-5),
     ("99.9999 %", 1e-6),
 ];
-/// The least room between two ticks.
+/// The minimum distance between two ticks.
 const TICK: f64 = 52.0;
 
-/// A line: of which database, in which pattern, and what it goes through.
+/// One line of a figure: its database, pattern and points.
 struct Line<'a> {
     target: &'static str,
     region: &'a str,
@@ -39,7 +39,7 @@ struct Line<'a> {
     points: &'a [(f64, f64)],
 }
 
-/// A figure for each operation and level of one load. `at` is unlike that of any other load on the page.
+/// A figure for each operation and level of one load. `at` must be unique among the loads on the page.
 pub(super) fn figures(at: usize, runs: &[&Run]) -> String {
     let rows = runs.iter().flat_map(|run| &run.rows);
     let kinds: BTreeSet<(Kind, &str)> = rows.map(|row| (row.operation, row.level)).collect();
@@ -56,7 +56,7 @@ pub(super) fn figures(at: usize, runs: &[&Run]) -> String {
     out
 }
 
-/// Where all regions are alike they are one line, else each is.
+/// Returns one line for all regions if they are equivalent, or else one line per region.
 fn lines<'a>(runs: &[&'a Run], wanted: impl Fn(&Row) -> bool) -> Vec<Line<'a>> {
     let mut out = Vec::new();
     for run in runs {
@@ -108,7 +108,7 @@ fn draw(title: &str, id: &str, lines: &[Line<'_>]) -> String {
         let log = (ms * 1000.0).max(1.0).log10();
         TOP + HEIGHT * (1.0 - (log - first) / (last - first))
     };
-    // Halvings of what is slower, from 0: the axis.
+    // The axis counts how often the fraction of slower operations has halved.
     let halvings = |part: f64| -(1.0 - part).max(1e-12).log2();
     let span = points().map(|it| halvings(it.0)).fold(1.0, f64::max);
     let x = |part: f64| LEFT + (WIDTH - LEFT - RIGHT) * halvings(part) / span;

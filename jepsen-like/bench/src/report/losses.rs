@@ -10,7 +10,7 @@ use crate::bench::gaps::{Gap, Loss};
 /// Lines of the table, at most.
 const ROWS_MAX: usize = 120;
 
-/// The section; nothing where no region was lost.
+/// Renders the section, which is empty if no region was lost.
 pub(super) fn section(losses: &[Loss]) -> String {
     let lines = losses
         .iter()

@@ -13,10 +13,10 @@ use crate::bench::sweep::{Point, Series};
 const TOP: f64 = 12.0;
 const HEIGHT: f64 = 130.0;
 const BOTTOM: f64 = 26.0;
-/// Room at both ends of the axis of sizes.
+/// The margin at both ends of the size axis.
 const MARGIN: f64 = 24.0;
 
-/// What a figure is of.
+/// The quantity that a figure shows.
 struct Metric {
     title: &'static str,
     id: &'static str,
@@ -41,7 +41,7 @@ const FIGURES: [Metric; 3] = [
     },
 ];
 
-/// The section; nothing where no dimension was varied.
+/// Renders the section, which is empty without a sweep.
 pub(super) fn section(series: Option<&Series>) -> String {
     let Some(series) = series else {
         return String::new();
@@ -125,7 +125,7 @@ fn draw(what: &Metric, dimension: &str, lines: &BTreeMap<&str, Vec<(u64, f64)>>)
     let sizes: std::collections::BTreeSet<u64> = points().map(|it| it.0).collect();
     let log = |size: u64| (size.max(1) as f64).log10();
     let first = sizes.first().copied().map_or(0.0, log);
-    // One size alone stands at the left.
+    // A single size is drawn at the left edge.
     let span = (sizes.last().copied().map_or(0.0, log) - first).max(1e-9);
     let width = WIDTH - LEFT - RIGHT - 2.0 * MARGIN;
     let x = |size: u64| LEFT + MARGIN + width * (log(size) - first) / span;
@@ -173,7 +173,7 @@ fn draw(what: &Metric, dimension: &str, lines: &BTreeMap<&str, Vec<(u64, f64)>>)
     )
 }
 
-/// As it stands at an axis.
+/// Formats a value as an axis label.
 fn amount(value: f64) -> String {
     match value {
         v if v >= 10.0 || v == 0.0 => words::count(v.round() as u64),

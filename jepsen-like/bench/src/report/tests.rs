@@ -1,4 +1,4 @@
-//! The report of benchmarks that were, and of one that hardly was.
+//! Tests of the benchmark report, with typical and nearly empty results.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ fn regions(p50: f64) -> Vec<Row> {
 }
 
 #[test]
-fn a_line_for_each_database_and_region_and_a_verdict_for_each_bar() {
+fn report_has_a_line_per_database_and_region_and_a_verdict_per_target() {
     let gets = "strong get";
     let runs = vec![
         run(Database::Hansa, gets, regions(91.0)),
@@ -87,7 +87,7 @@ fn the_cpu_time_of_the_drivers_has_a_table() {
 }
 
 #[test]
-fn without_delay_all_regions_are_one_line() {
+fn regions_share_one_line_without_link_delay() {
     let mut near = run(Database::Hansa, "near", regions(0.2));
     near.wan_ms = vec![0.0; 3];
     let page = page(&document(vec![near]));
@@ -96,7 +96,7 @@ fn without_delay_all_regions_are_one_line() {
 }
 
 #[test]
-fn what_a_lost_region_costs_has_a_line_for_each_region_that_is_left() {
+fn region_loss_table_has_a_line_per_surviving_region() {
     let gap = |region: &str, longest_ms| Gap {
         operation: Kind::Put,
         region: region.to_owned(),
@@ -126,7 +126,7 @@ fn what_a_lost_region_costs_has_a_line_for_each_region_that_is_left() {
 }
 
 #[test]
-fn growth_is_drawn_by_database_and_what_is_missing_is_told() {
+fn scaling_is_drawn_per_database_and_missing_sizes_are_listed() {
     let point = |value, target, cpu| Point {
         value,
         target,
@@ -155,14 +155,14 @@ fn growth_is_drawn_by_database_and_what_is_missing_is_told() {
     assert_eq!(drawn.matches("<path class=\"line hansa\"").count(), 3);
     assert_eq!(drawn.matches("<path class=\"line redis\"").count(), 3);
     assert!(drawn.contains("Not measured: clients 64 of redis: no &lt;time&gt; left."));
-    // No size at all is a page as well.
+    // A series without any points also renders.
     let series = document.series.as_mut().unwrap();
     series.points.clear();
     assert!(page(&document).contains("Growth over clients"));
 }
 
 #[test]
-fn nothing_one_failure_and_too_much_are_pages_too() {
+fn report_renders_empty_failed_and_oversized_results() {
     let empty = page(&Document::new(Facts::default()));
     assert!(empty.contains(">Measured<") && empty.contains("Nothing was measured"));
     let mut failed = sample_row(Kind::Put, ALL_REGIONS, 1.0, 0.0);
@@ -179,7 +179,7 @@ fn nothing_one_failure_and_too_much_are_pages_too() {
 }
 
 #[test]
-fn the_heading_counts_what_is_missed_and_what_nobody_knows() {
+fn the_heading_counts_missed_and_undecided_targets() {
     let runs = vec![run(Database::Hansa, "strong get", regions(91.0))];
     let mut all = document(runs).bars;
     assert!(heading(&all).contains("missed, "), "{}", heading(&all));

@@ -16,17 +16,17 @@ use super::{ElasticCluster, Grow, PATIENCE, wait};
 use crate::bench::keys;
 use crate::bench::peer::Setup;
 
-/// Puts that are under way at once while the rows are written.
+/// The number of concurrent puts while the rows are written.
 const AT_ONCE: usize = 256;
 
 /// One round.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Copied {
-    /// What the new replica was last heard to have got.
+    /// The bytes that the new replica last reported as received.
     pub bytes: u64,
-    /// From when it knew of the move until it had all shards.
+    /// The time from when the replica learned of the rebalancing until it had all shards.
     pub copy_seconds: f64,
-    /// How long the command took.
+    /// The duration of the backup command.
     pub backup_seconds: f64,
 }
 
@@ -81,7 +81,7 @@ async fn fill(cluster: &ElasticCluster, grow: Grow) -> Result<()> {
     Ok(puts.try_for_each(async |_| Ok(())).await?)
 }
 
-/// Seconds of a backup from the first node.
+/// Backs up the first node, and returns the duration in seconds.
 async fn back_up(cluster: &ElasticCluster) -> Result<f64> {
     let (folder, cluster) = (tempfile::tempdir()?, cluster.target.cluster());
     let mut command = Command::new(cluster.spec().binary()?);
@@ -94,10 +94,10 @@ async fn back_up(cluster: &ElasticCluster) -> Result<f64> {
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// The bytes that the node at this address copies for a move, and in how many seconds.
+/// Returns the bytes that the node at this address copies during rebalancing, and the duration in seconds.
 async fn watch_copy(url: &str) -> Result<(u64, f64)> {
     let since = Instant::now();
-    // It answers once it has been told a topology that names it.
+    // The node responds once it has received a topology that includes it.
     let admin = loop {
         if let Ok(admin) = Admin::connect_with(url, None, PATIENCE).await
             && admin.topology().await.is_ok_and(|it| it.moving.is_some())

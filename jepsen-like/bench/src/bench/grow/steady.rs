@@ -18,36 +18,36 @@ use crate::bench::turns::Figures;
 
 /// The keys of each client.
 const KEYS: usize = 16;
-/// Until every client has written all its keys nothing counts.
+/// The warm-up, during which every client writes all its keys.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-/// The writes that began in some time.
+/// Statistics of the writes that began in one interval.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Writes {
-    /// How long that was.
+    /// The length of the interval.
     pub seconds: f64,
-    /// Those that succeeded.
+    /// Successful operations per second.
     pub per_second: f64,
-    /// Their median latency.
+    /// The median latency.
     pub p50_ms: f64,
-    /// The latency that one in a hundred exceeds.
+    /// The 99th percentile.
     pub p99_ms: f64,
-    /// The longest.
+    /// The maximum latency.
     pub max_ms: f64,
-    /// Those that failed, though the SDK tried them again.
+    /// The number of writes that failed despite the SDK's retries.
     pub failed: usize,
 }
 
-/// The writes before the moves, and during them.
+/// The writes before and during rebalancing.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Steady {
-    /// While nothing changes.
+    /// Before the first topology change.
     pub before: Writes,
-    /// From the first `apply` to the end of the second move.
+    /// From the first `apply` to the end of the second rebalancing.
     pub during: Writes,
 }
 
-/// When a write began, and the milliseconds in which it succeeded.
+/// The start of a write and, if it succeeded, its latency in milliseconds.
 type Write = (Instant, Option<f64>);
 
 impl Writes {
@@ -117,7 +117,7 @@ async fn grow_and_shrink(cluster: &mut ElasticCluster, grow: Grow) -> Result<Ste
     })
 }
 
-/// One client, one write after the other, until the sender of `stopped` is gone.
+/// Runs one client, which writes sequentially until the sender of `stopped` is dropped.
 async fn write(number: usize, client: Client, stopped: watch::Receiver<()>) -> Vec<Write> {
     let mut writes = Vec::new();
     while stopped.has_changed().is_ok() {

@@ -15,32 +15,32 @@ use tokio::time::timeout;
 use super::resp::{self, Reply};
 use crate::bench::CLIENTS_MAX;
 
-/// Requests that are not written yet, and those that are not answered yet, at most: what is more waits. Each client has
-/// one.
+/// The maximum number of unsent requests, and of unanswered requests. Further requests wait. Each client has one
+/// request at a time.
 const REQUESTS_MAX: usize = CLIENTS_MAX;
-/// What is written at once, at most, bytes: less system calls for the same commands.
+/// The maximum size of one write, in bytes. Batching commands saves system calls.
 const WRITTEN_AT_ONCE: usize = 65_536;
 
-/// Why nothing is asked any more.
+/// The error for a closed connection.
 const GONE: &str = "DISCONNECTED";
 
-/// Who waits for how many replies.
+/// A caller that waits for a number of replies.
 struct Waiter {
     replies: usize,
     answer: oneshot::Sender<Vec<Reply>>,
 }
 
-/// A connection. Clones share it; it ends with the last one.
+/// A connection. Clones share it, and it closes when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Connection {
     give: mpsc::Sender<(Bytes, Waiter)>,
 }
 
 impl Connection {
-    /// Connects, on the runtime that this is awaited on, and stays there.
+    /// Connects. The connection stays on the runtime that awaits this call.
     ///
     /// # Errors
-    /// When nobody answers in time.
+    /// When the server does not respond in time.
     pub(super) async fn open(address: SocketAddr, within: Duration) -> Result<Connection> {
         let stream = timeout(within, TcpStream::connect(address)).await;
         let stream = stream
@@ -59,7 +59,7 @@ impl Connection {
     /// Sends commands and waits for their replies.
     ///
     /// # Errors
-    /// `DISCONNECTED`, when the connection ended or something came that is no reply.
+    /// `DISCONNECTED`, when the connection closed or received an invalid reply.
     pub(super) async fn ask(&self, commands: Bytes, replies: usize) -> Result<Vec<Reply>, String> {
         let (answer, answered) = oneshot::channel();
         let waiter = Waiter { replies, answer };
@@ -72,7 +72,7 @@ impl Connection {
     }
 }
 
-/// Writes commands as they come, as many at once as there are, until nobody asks any more or the other end is gone.
+/// Writes queued commands in batches, until all clients are dropped or the server disconnects.
 async fn write_all(
     mut to: OwnedWriteHalf,
     mut take: mpsc::Receiver<(Bytes, Waiter)>,
@@ -97,8 +97,7 @@ async fn write_all(
     }
 }
 
-/// Hands replies to those that wait for them, in their order. What waits when it ends learns that the connection is
-/// gone.
+/// Delivers replies to their callers in order. When it returns, the remaining callers get a disconnection error.
 async fn read_all(mut from: OwnedReadHalf, mut waiting: mpsc::Receiver<Waiter>) {
     let mut come = BytesMut::new();
     while let Some(waiter) = waiting.recv().await {
@@ -113,7 +112,7 @@ async fn read_all(mut from: OwnedReadHalf, mut waiting: mpsc::Receiver<Waiter>) 
                 Err(_) => return,
             }
         }
-        // Who asked may have given up.
+        // The caller may have timed out.
         let _ = waiter.answer.send(replies);
     }
 }
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_go_to_those_who_asked_in_order() {
+    async fn replies_reach_their_callers_in_order() {
         let (connection, mut server) = pair().await;
         let asks = [1, 2, 1].map(|replies| {
             let connection = connection.clone();
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_when_it_ends_and_who_asks_later_is_told() {
+    async fn pending_and_later_requests_fail_after_a_disconnect() {
         for last in [&b""[..], b"%0\r\n"] {
             let (connection, mut server) = pair().await;
             let waits = connection.ask(Bytes::from_static(b"x"), 1);
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_ends_when_nobody_holds_it() {
+    async fn connection_closes_when_the_last_clone_is_dropped() {
         let (connection, mut server) = pair().await;
         drop(connection);
         let mut rest = Vec::new();

@@ -11,9 +11,10 @@ use crate::bench::peer::DEADLINE;
 
 const STREAM: &[u8] = b"changes";
 
-/// The pieces of a reply with one entry of one field: two lists, the stream, two lists, its id, a list, field and value.
+/// The number of items in a reply with one entry of one field: two lists, the stream, two lists, the entry's ID, a list,
+/// the field and the value.
 const PIECES: usize = 9;
-/// The place of the id among them.
+/// The index of the entry's ID among those items.
 const ID: usize = 5;
 
 /// A connection, and the last entry that it has read.
@@ -23,7 +24,7 @@ pub(in crate::bench) struct StreamFollower {
 }
 
 impl StreamFollower {
-    /// Its first read waits for what is added from then on.
+    /// Connects. The first read waits for entries that are added after it.
     pub(in crate::bench) async fn open(address: SocketAddr) -> Result<StreamFollower> {
         Ok(StreamFollower {
             connection: Connection::open(address, DEADLINE).await?,

@@ -4,9 +4,9 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use crate::bench::VALUE_BYTES_MAX;
 
-/// Longest line of a reply, bytes: an error in words, or a number.
+/// The longest line of a reply (an error message or a number), in bytes.
 const LINE_MAX: usize = 4096;
-/// Longest value of a reply, bytes: a value, or what a server tells of itself.
+/// The longest bulk string of a reply (a value or the server's `INFO`), in bytes.
 const BULK_MAX: usize = VALUE_BYTES_MAX + 65_536;
 /// The end of a line.
 const END: &[u8] = b"\r\n";
@@ -16,17 +16,17 @@ const END: &[u8] = b"\r\n";
 pub(super) enum Reply {
     /// A word, like `OK`.
     Status(Bytes),
-    /// A refusal: a word, then what is wrong in words.
+    /// An error: a code word, followed by a message.
     Error(String),
     /// A number.
     Integer(i64),
     /// A value; `None` for a key that is not there.
     Bulk(Option<Bytes>),
-    /// The head of a list: so many replies follow.
+    /// The header of a list, with the number of replies that follow.
     List(i64),
 }
 
-/// What can not be a reply to anything that is asked here.
+/// Input that is not a valid reply to any command that this client sends.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProtocolError {
     #[error("a reply has a line of more than {LINE_MAX} bytes")]
@@ -51,10 +51,10 @@ pub(super) fn command(out: &mut BytesMut, parts: &[&[u8]]) {
     }
 }
 
-/// Takes a whole reply from the begin of what came; `None`, and nothing is taken, where it is not whole yet.
+/// Takes one complete reply from the start of the buffer. Returns `None` and takes nothing if the reply is incomplete.
 ///
 /// # Errors
-/// What it is that can be no reply; the connection is of no use then.
+/// When the input is not a valid reply. The connection is then unusable.
 pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, ProtocolError> {
     let Some(&kind) = from.first() else {
         return Ok(None);
@@ -65,7 +65,7 @@ pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, ProtocolError> 
     let Some(line) = line(&from[1..])? else {
         return Ok(None);
     };
-    // The kind, the line, its end.
+    // The type byte, the line and its terminator.
     let taken = 1 + line.len() + END.len();
     let reply = match kind {
         b'+' => Reply::Status(Bytes::copy_from_slice(line)),
@@ -78,7 +78,7 @@ pub(super) fn take(from: &mut BytesMut) -> Result<Option<Reply>, ProtocolError> 
     Ok(Some(reply))
 }
 
-/// Takes a value of a length that was said before it.
+/// Takes a bulk string whose length has already been parsed.
 fn value(from: &mut BytesMut, length: i64, taken: usize) -> Result<Option<Reply>, ProtocolError> {
     if length == -1 {
         from.advance(taken);
@@ -98,7 +98,7 @@ fn value(from: &mut BytesMut, length: i64, taken: usize) -> Result<Option<Reply>
     Ok(Some(Reply::Bulk(Some(found))))
 }
 
-/// Up to the end of a line, if that is there.
+/// The bytes before the first line terminator, if it has arrived.
 fn line(from: &[u8]) -> Result<Option<&[u8]>, ProtocolError> {
     let within = &from[..from.len().min(LINE_MAX + END.len())];
     match within.windows(END.len()).position(|it| it == END) {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_byte_by_byte_is_the_same() {
+    fn replies_parse_the_same_when_fed_byte_by_byte() {
         let mut from = BytesMut::new();
         let mut out = Vec::new();
         for byte in REPLIES {
@@ -159,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_counted_and_holds_any_bytes() {
+    fn commands_are_length_prefixed_and_binary_safe() {
         let mut out = BytesMut::new();
         command(&mut out, &[b"SET", b"k", b"\r\n\0"]);
         assert_eq!(&out[..], b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\n\r\n\0\r\n");
     }
 
     #[test]
-    fn what_can_be_no_reply_is_refused_and_bounded() {
+    fn malformed_and_oversized_replies_are_rejected() {
         assert_eq!(all(b"%1\r\n+OK\r\n"), Err(ProtocolError::Kind(b'%')));
         assert_eq!(all(b":x\r\n"), Err(ProtocolError::Number));
         assert_eq!(all(b":\xff\r\n"), Err(ProtocolError::Number));

@@ -18,14 +18,14 @@ use crate::bench::Setup;
 
 /// The region of the primary.
 const PRIMARY: usize = 0;
-/// How long a server may take to stop by itself before it is killed.
+/// How long a server may take to shut down before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// How long one question of the harness may take.
+/// The timeout of a request from the harness.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks whether replicas have all that the primary has.
+/// The interval between checks of whether the replicas have caught up.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Where the `redis-server` binary is, by `PATH`.
+/// Finds the `redis-server` binary in `PATH`.
 ///
 /// # Errors
 /// When it is not installed.
@@ -40,14 +40,14 @@ pub(in crate::bench) fn program() -> Result<PathBuf> {
 pub(in crate::bench) struct Servers {
     processes: Vec<Process>,
     names: Vec<String>,
-    /// Below it each has its data.
+    /// The parent of each server's data directory.
     folder: PathBuf,
     ports: Ports,
     network: Network,
 }
 
 impl Servers {
-    /// Starts them, with their data in this directory, and waits until every replica follows the primary.
+    /// Starts the servers with their data in this directory, and waits until every replica follows the primary.
     ///
     /// # Errors
     /// When Redis is not installed, or a server does not get ready in time.
@@ -113,7 +113,7 @@ impl Servers {
         self.processes.iter().map(Process::id).collect()
     }
 
-    /// What each server uses that runs.
+    /// The resource use of each running server.
     pub(in crate::bench) fn usage(&self) -> Vec<Usage> {
         let used = self
             .processes
@@ -131,10 +131,10 @@ impl Servers {
         used.collect()
     }
 
-    /// Waits until every replica has all that the primary had when it was asked.
+    /// Waits until every replica has reached the primary's current offset.
     ///
     /// # Errors
-    /// What is missing when it takes too long; a server that ended.
+    /// When the wait times out, or a server has exited.
     pub(in crate::bench) async fn settle(&mut self, within: Duration) -> Result<()> {
         let begun = Instant::now();
         loop {
@@ -183,7 +183,7 @@ impl Servers {
         ended.collect()
     }
 
-    /// Ends everything. Says which servers ended by themselves, or not as they should.
+    /// Stops all servers. Returns a description of each server that exited unexpectedly or did not stop cleanly.
     pub(in crate::bench) async fn stop(mut self) -> Vec<String> {
         let mut wrong = self.deaths();
         for process in &mut self.processes {
@@ -201,17 +201,17 @@ impl Servers {
     }
 }
 
-/// What every server is told. All the rest is as Redis has it by itself.
+/// The arguments of every server. All other settings keep their defaults.
 fn arguments(listen: SocketAddr, folder: &Path) -> Vec<String> {
     let pairs = [
         ("--port", listen.port().to_string()),
         ("--bind", listen.ip().to_string()),
         ("--dir", folder.display().to_string()),
         ("--daemonize", "no".to_owned()),
-        // Durable before it is answered, as the others are.
+        // Sync each write before the reply, like the other databases.
         ("--appendonly", "yes".to_owned()),
         ("--appendfsync", "always".to_owned()),
-        // No second copy of what the log has.
+        // Disable snapshots, which would duplicate the log.
         ("--save", String::new()),
         // A new replica gets its copy at once.
         ("--repl-diskless-sync-delay", "0".to_owned()),
@@ -222,7 +222,7 @@ fn arguments(listen: SocketAddr, folder: &Path) -> Vec<String> {
         .collect()
 }
 
-/// What a server tells of its replication.
+/// A server's replication status.
 async fn info(address: SocketAddr) -> Result<String> {
     let connection = Connection::open(address, PATIENCE).await?;
     let asked = connection.ask(commands(&[&[b"INFO", b"replication"]]), 1);
@@ -236,7 +236,7 @@ async fn info(address: SocketAddr) -> Result<String> {
     }
 }
 
-/// The number behind a name.
+/// The numeric value of a field in the status.
 fn number(info: &str, name: &str) -> Result<u64> {
     let mut pairs = info.lines().filter_map(|line| line.split_once(':'));
     let found = pairs.find(|(key, _)| *key == name);
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_tells_is_read() {
+    fn replication_status_is_parsed() {
         let said =
             "# Replication\r\nrole:master\r\nslave0:ip=1,state=online\r\nmaster_repl_offset:17\r\n";
         assert_eq!(number(said, "master_repl_offset").unwrap(), 17);

@@ -18,15 +18,15 @@ const CHILDREN: usize = 16;
 const MARKS_BYTES: usize = CHILDREN / 8;
 /// The hash of a node.
 const HASH_BYTES: usize = 8;
-/// An item by name: 48 bits each of its row and its state.
+/// The identifier of an item: 48 bits each for its row and its state.
 const ITEM_BYTES: usize = 12;
 /// Bits of the hash of a row.
 const ROW_BITS: u32 = 48;
 
-/// The hashes of all nodes by level, the root first; 0 for what is empty.
+/// The hashes of all nodes by level, starting at the root. An empty node has the hash 0.
 struct Tree<'a> {
     levels: Vec<Vec<u64>>,
-    /// In order, so that those of a leaf are neighbours.
+    /// Sorted, so that the items of a leaf are adjacent.
     items: &'a [Item],
 }
 
@@ -42,7 +42,7 @@ impl Tree<'_> {
         }
         let mut levels = vec![leaves];
         while let Some(children) = levels.last().filter(|it| it.len() > 1) {
-            // Sums, as good as hashes of hashes here, and cheaper to keep up to date.
+            // Sums work as well as hashes of hashes here, and are cheaper to update.
             let sum = |it: &[u64]| it.iter().fold(0, |all: u64, hash| all.wrapping_add(*hash));
             let parents = children.chunks(CHILDREN).map(sum).collect();
             levels.push(parents);
@@ -71,10 +71,10 @@ fn depth(rows: usize) -> u32 {
     depth
 }
 
-/// Finds what differs, and counts what it costs.
+/// Finds the differences, and counts the cost.
 ///
 /// # Errors
-/// When it finds another difference.
+/// When the result does not match the actual differences.
 pub(super) fn compare(replicas: &Replicas) -> Result<ComparisonCost> {
     let depth = depth(replicas.there.len());
     let ours = Tree::new(&replicas.here, depth);
@@ -85,7 +85,7 @@ pub(super) fn compare(replicas: &Replicas) -> Result<ComparisonCost> {
         ..ComparisonCost::default()
     };
     let begun = cpu_of_thread();
-    // The first question has the hash of the root.
+    // The first request contains the root hash.
     spent.bytes += HASH_BYTES;
     let mut asked = vec![0];
     for (ours, theirs) in ours.levels.iter().zip(&theirs.levels).skip(1) {
@@ -94,7 +94,7 @@ pub(super) fn compare(replicas: &Replicas) -> Result<ComparisonCost> {
         for parent in &asked {
             let children = parent * CHILDREN..(parent + 1) * CHILDREN;
             let held = theirs[children.clone()].iter().filter(|hash| **hash != 0);
-            // The answer, then the marks in the next question.
+            // The reply, and the bit mask in the next request.
             spent.bytes += MARKS_BYTES + held.count() * HASH_BYTES + MARKS_BYTES;
             differ.extend(children.filter(|child| ours[*child] != theirs[*child]));
         }
@@ -104,7 +104,7 @@ pub(super) fn compare(replicas: &Replicas) -> Result<ComparisonCost> {
     let mut found = Differing::default();
     for leaf in asked {
         let (ours, theirs) = (ours.items_of(leaf), theirs.items_of(leaf));
-        // How many, and which.
+        // The count, followed by the items.
         spent.bytes += 1 + theirs.len() * ITEM_BYTES;
         found
             .here

@@ -18,10 +18,10 @@ use crate::bench::redis::StreamFollower;
 
 const VALUE: Bytes = Bytes::from_static(&[b'v'; 100]);
 
-/// Readers that share a connection. Each of Redis needs its own.
+/// The number of readers per connection. Each Redis reader needs its own connection.
 const SHARING: usize = 250;
 
-/// A connection that puts, and where readers connect.
+/// A connection for puts, and the address for readers.
 pub(super) enum Writer {
     Hansa(Client, SocketAddr),
     Etcd(Channel, SocketAddr),
@@ -51,7 +51,7 @@ async fn etcd(address: SocketAddr) -> Result<Channel> {
         .await?)
 }
 
-/// All keys of etcd from a revision on; 0 is now.
+/// Watches all etcd keys from a revision; 0 means now.
 async fn watch(channel: Channel, start_revision: i64) -> Result<Reader> {
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(&[0]),
@@ -72,7 +72,7 @@ async fn watch(channel: Channel, start_revision: i64) -> Result<Reader> {
     Ok(Reader::Etcd(replies))
 }
 
-/// A stream of Hansa that has its first cursor.
+/// Opens a Hansa change stream and waits for its first cursor.
 async fn begun(client: &Client) -> Result<(Changes, Cursor)> {
     let mut changes = client.changes(REGISTERS);
     let first = changes.next().await.context("no stream")??;
@@ -114,7 +114,7 @@ impl Writer {
         Ok(())
     }
 
-    /// So many readers of all that is put from now on, on other connections than this one.
+    /// Opens `count` readers of all later puts, on separate connections from the writer's.
     pub(super) async fn readers(&self, count: usize) -> Result<Vec<Reader>> {
         let mut readers = Vec::new();
         while readers.len() < count {
@@ -140,7 +140,7 @@ impl Writer {
         Ok(readers)
     }
 
-    /// Where history is now; `None` where it is not replayed.
+    /// The current position in the history; `None` if replay is not measured.
     pub(super) async fn mark(&self) -> Result<Option<StreamPosition>> {
         Ok(match self {
             Writer::Hansa(client, _) => Some(StreamPosition::Cursor(begun(client).await?.1)),
@@ -171,7 +171,7 @@ impl Writer {
 }
 
 impl Reader {
-    /// Waits for changes; how many came.
+    /// Waits for changes, and returns their number.
     pub(super) async fn next(&mut self) -> Result<usize> {
         loop {
             let count = match self {
