@@ -1,4 +1,4 @@
-//! The generator against real processes: what it prints and what it leaves.
+//! Runs the benchmarks against real processes, and checks their output and cleanup.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::support;
 
-/// Seconds that count in each run.
+/// The measured seconds of each run.
 const TIME: u64 = 3;
 
 fn bench_with(words: &str) -> Output {
@@ -41,7 +41,7 @@ fn rows<'a>(run: &'a Value, operation: &str) -> Vec<&'a Value> {
 }
 
 #[test]
-fn an_open_loop_on_three_nodes_keeps_its_rate_and_counts_what_it_costs() {
+fn an_open_loop_on_three_nodes_keeps_its_rate_and_reports_its_costs() {
     let words = "--json --wan 20,30,40 --rate 300 --clients 8 --mix get=1,put=1 --levels strong \
                  --keys 90 --keys-of own";
     let (json, tables) = measured(words);
@@ -147,7 +147,7 @@ fn repair_is_measured_without_a_cluster() {
         table.contains("Merkle bytes") && table.contains("met "),
         "{table}"
     );
-    // Options of loads mean nothing to it.
+    // `repair` rejects the options of a load.
     assert_eq!(run("--clients 3 repair").status.code(), Some(2));
 }
 
@@ -217,10 +217,10 @@ fn redis_serves_from_its_replicas_and_writes_through_its_primary() {
         assert_eq!(found[0]["failed"], 0, "{told}");
         found[0]["p50_ms"].as_f64().unwrap()
     };
-    // A replica answers by itself; the primary of another region is a round trip away.
+    // A replica answers locally, but the primary in another region is a round trip away.
     assert!(p50("get", "eventual", "eu-central") < 60.0, "{told}");
     assert!(p50("get", "strong", "eu-central") >= 60.0, "{told}");
-    // The primary waits for a replica; from elsewhere the way to the primary comes before that.
+    // The primary waits for a replica. Other regions also pay the round trip to the primary.
     assert!(p50("put", "strong", "us-east") >= 60.0, "{told}");
     assert!(p50("cas", "strong", "ap-northeast") >= 120.0, "{told}");
     assert!(p50("incr", "eventual", "us-east") < 60.0, "{told}");
@@ -251,7 +251,7 @@ fn a_series_measures_each_size_on_a_cluster_of_its_own() {
 }
 
 #[test]
-fn a_lost_region_costs_the_others_a_gap_and_comes_back() {
+fn a_lost_region_causes_a_gap_in_the_others_and_recovers() {
     let regions = 3;
     let pairs = (0..regions).flat_map(|b| (0..b).map(move |a| (a, b)));
     let setup = Setup {
@@ -268,7 +268,7 @@ fn a_lost_region_costs_the_others_a_gap_and_comes_back() {
     };
     let load = Load {
         clients: vec![1; regions],
-        // Also a development build on a slow machine keeps up with that, beside other tests.
+        // Even a debug build on a slow machine sustains this rate while other tests run.
         rate: Some(20.0),
         warm_up: Duration::ZERO,
         time: Duration::from_secs(1),
@@ -289,7 +289,7 @@ fn a_lost_region_costs_the_others_a_gap_and_comes_back() {
         for fault in Fault::ALL {
             let loss = bench.lose(fault, &load).await.unwrap();
             assert_eq!((loss.fault, loss.region.as_str()), (fault, "us-east"));
-            // Two operations, two regions that are left, all keys and those of the lost region.
+            // Two operations, two surviving regions, and two key sets (all keys, and the lost region's keys).
             assert_eq!(loss.gaps.len(), 8);
             for gap in &loss.gaps {
                 // One of each kind is due every 50 ms.
@@ -308,7 +308,7 @@ fn a_lost_region_costs_the_others_a_gap_and_comes_back() {
 }
 
 #[test]
-fn a_report_is_written_beside_the_tables() {
+fn a_report_is_written_in_addition_to_the_tables() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.html");
     let words = format!("--wan 0 --clients 1 --mix c --report {}", path.display());
@@ -326,7 +326,7 @@ fn a_report_is_written_beside_the_tables() {
 }
 
 #[test]
-fn what_can_not_be_measured_is_refused_before_anything_is_started() {
+fn unsupported_benchmarks_are_rejected_before_any_process_starts() {
     for (words, part) in [
         ("--target hansa,etcd --mix incr", "no counters"),
         ("--target redis --mix e", "cannot scan keys in order"),
@@ -345,7 +345,7 @@ fn what_can_not_be_measured_is_refused_before_anything_is_started() {
     }
 }
 
-/// What a part of `bench` prints with `--json`. Its exit code also tells of times, which decide no test.
+/// The `--json` output of a `bench` subcommand. Its exit code also depends on timing, which must not decide a test.
 fn json_of(words: &str, more: &[PathBuf]) -> Value {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hansa-jepsen"));
     command
@@ -397,7 +397,7 @@ fn large_lists_what_its_time_limit_cancels_and_deletes_its_data() {
 }
 
 #[test]
-fn changes_are_told_and_replayed() {
+fn changes_are_streamed_and_replayed() {
     let json = json_of(
         "bench streams --target hansa --puts 20 --readers 300 --replayed 500",
         &[],
@@ -425,7 +425,7 @@ fn versions_are_compared_at_each_level_and_over_a_delayed_link() {
 }
 
 #[test]
-fn after_restarts_and_deletions_heartbeats_and_etags_are_as_on_the_first_day() {
+fn heartbeats_and_etags_do_not_grow_with_restarts_and_deletions() {
     let json = json_of(
         "bench age --shards 16 --restarts 12 --deletions 300 --rest 1",
         &[],

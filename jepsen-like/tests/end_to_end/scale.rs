@@ -1,4 +1,4 @@
-//! The checkers judge what a long run leaves behind, in a time that somebody waits for.
+//! Tests that the checkers process the history of a long run in an acceptable time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,13 +14,13 @@ use serde_json::json;
 
 const MS: u64 = 1_000_000;
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
-/// Writes of which nobody hears, permille.
+/// The share of writes with an unknown outcome, in permille.
 const UNKNOWN: u64 = 10;
-/// What one checker may take for 100 000 operations. An unoptimised build needs a few seconds where nothing else runs;
-/// what is quadratic is above this many times over.
+/// The time limit of one checker for 100 000 operations. An unoptimized build needs a few seconds on an idle machine,
+/// and a quadratic algorithm exceeds the limit many times over.
 const BOUND: Duration = Duration::from_secs(60);
 
-/// A store in which everything happens at one moment, so that every promise holds at every level.
+/// A store that applies every operation atomically, so that every guarantee holds at every level.
 #[derive(Default)]
 struct Store {
     registers: BTreeMap<String, (Option<String>, u64)>,
@@ -110,13 +110,13 @@ impl Store {
 
 /// What happens next to a process or a request.
 enum Event {
-    /// It asks for something.
+    /// The process invokes an operation.
     Invoke(usize),
-    /// What it asked for takes effect, and the reply is on its way.
+    /// The operation takes effect, and the reply is sent.
     Effect(usize),
-    /// The reply is there.
+    /// The reply arrives.
     Complete(usize),
-    /// A write of which nobody heard takes effect.
+    /// A write with an unknown outcome takes effect.
     Late(Box<Record>),
 }
 
@@ -165,7 +165,7 @@ impl Run {
         }
     }
 
-    /// Puts an event on the agenda, up to so many milliseconds after `now`, at a moment of its own.
+    /// Schedules an event at a unique time, up to `ms` milliseconds after `now`.
     fn after(&mut self, now: u64, ms: u64, event: Event) {
         self.entered += 1;
         let at = now + 1 + self.random.below(ms * MS);
@@ -196,7 +196,7 @@ impl Run {
         let intent = self.generator.next(&mut self.random, &self.recipe, mix);
         let mut record = intent.record(process as u64, &format!("s{process}"), now);
         place(&mut record, process % 3, &intent);
-        // Eventual ones are all served: of each moment some region is isolated.
+        // Eventual operations must all succeed, because some region is isolated at every moment.
         let may_be_lost = intent.op.is_write() && intent.level != Level::Eventual;
         let lost = may_be_lost && self.random.chance(UNKNOWN);
         if lost {
@@ -268,7 +268,7 @@ fn fault(second: u64) -> Record {
     event.record(second * 1_000 * MS, second * 1_000 * MS + 5)
 }
 
-/// Who is asked, and the receipt that would be true.
+/// Sets the serving node and an accurate receipt.
 fn place(record: &mut Record, region: usize, intent: &Intent) {
     let (here, there) = (REGIONS[region], REGIONS[(region + 1) % 3]);
     let far = intent.level == Level::Strong || intent.ack_regions > 0;
@@ -289,7 +289,7 @@ fn place(record: &mut Record, region: usize, intent: &Intent) {
     }
 }
 
-/// Judges with every checker, and says what each took.
+/// Runs every checker, and prints the time that each took.
 fn judge_all(name: &str, history: &History) {
     println!("{name}: {} lines", history.records.len());
     for property in ALL {
@@ -320,8 +320,8 @@ fn five_minutes_of_strong_operations_on_one_key_at_a_time() {
     judge_all("contended", &history);
 }
 
-/// Registers written at every level by 30 clients at a time, 100 operations each. Eventual writes enter the order that
-/// strong operations see at any later time, or never; so do those of which nobody heard.
+/// Registers written at every level by 30 concurrent clients, with 100 operations each. Eventual writes and writes with
+/// an unknown outcome join the strong order at any later time, or never.
 #[test]
 fn a_hundred_thousand_operations_on_a_thousand_keys_with_late_joins() {
     let mut random = Random::new(4);
@@ -344,7 +344,7 @@ fn a_hundred_thousand_operations_on_a_thousand_keys_with_late_joins() {
 
 fn register(random: &mut Random, key: &str, records: &mut Vec<Record>) {
     let mut store = Store::default();
-    // By the moment at which each takes effect; about 30 are under way at once.
+    // Keyed by the time at which each operation takes effect. About 30 are in flight at once.
     let mut effects: BTreeMap<u64, (bool, Record)> = BTreeMap::new();
     for number in 0..100u64 {
         let invoke = 1_000 + 10 * number;
@@ -356,7 +356,7 @@ fn register(random: &mut Random, key: &str, records: &mut Vec<Record>) {
             record.value = Some(Datum::Text(format!("v{number}")));
         }
         let unknown = record.op == Op::Put && random.chance(UNKNOWN);
-        // Such a write is recorded as it is, and joins the order when it likes.
+        // Such a write is recorded normally, but joins the order at an arbitrary time.
         let joins = weak || unknown;
         let late = random.below(if joins { 2_000 } else { 150 });
         record.complete_ns = Some(invoke + 151 + random.below(150));
@@ -365,7 +365,7 @@ fn register(random: &mut Random, key: &str, records: &mut Vec<Record>) {
             records.push(record.clone());
         }
         if !joins || random.chance(600) {
-            // Moments are distinct: the last digits are the operation's own.
+            // The last digits identify the operation, which makes the times distinct.
             effects.insert((invoke + late) * 100 + number, (joins, record));
         }
     }
@@ -377,7 +377,7 @@ fn register(random: &mut Random, key: &str, records: &mut Vec<Record>) {
     }
 }
 
-/// One strong read in the middle shows what another write had replaced before it began.
+/// One strong read in the middle returns a value that was overwritten before the read began.
 #[test]
 fn one_stale_read_among_a_hundred_thousand_operations_is_found_and_shown() {
     let recipe = Workload::Contended.recipe();

@@ -35,7 +35,7 @@ fn a_lost_write_exits_with_1_and_is_shown() {
 }
 
 #[test]
-fn a_file_that_is_no_history_exits_with_2() {
+fn a_malformed_history_exits_with_2() {
     for file in ["missing.jsonl", "../check.rs"] {
         let output = check(&[file]).unwrap();
         let text = String::from_utf8(output.stderr).unwrap();

@@ -1,4 +1,4 @@
-//! A cluster of real processes as a target: every operation, every fault that needs no rights, and nothing left behind.
+//! Tests a cluster of real processes as a target: every operation, every fault that needs no privileges, and cleanup.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +21,7 @@ use hansa_jepsen::workload::{Intent, Levels, Tie, Workload, keyspaces};
 
 use crate::support::program;
 
-/// Longer than any operation takes that is not meant to fail.
+/// A deadline that no operation should reach unless it is meant to fail.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Longer than any cluster takes to settle, on a loaded machine with an unoptimised binary.
 const SETTLED: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ fn text(value: &str) -> Option<Datum> {
     Some(Datum::Text(value.to_owned()))
 }
 
-/// A client, what it did, and the clock.
+/// A client with its recorded operations and clock.
 struct Scribe {
     client: HansaClient,
     clock: RunClock,
@@ -55,7 +55,7 @@ impl Scribe {
         record
     }
 
-    /// With little patience.
+    /// Runs an operation with a short deadline.
     async fn tries(&mut self, intent: Intent) {
         let within = Duration::from_secs(1);
         let record = self.client.perform(&intent, self.clock, within).await;
@@ -77,7 +77,7 @@ fn scribe(target: &HansaTarget, process: u64, node: NodeIndex, clock: RunClock) 
     }
 }
 
-/// Every kind of operation at every level that has it; `n` makes values new.
+/// Runs every kind of operation at every level that supports it. `n` makes the values unique.
 async fn one_of_each(scribe: &mut Scribe, n: u64) {
     for (number, level) in (0..).zip([Level::Eventual, Level::Session, Level::Strong]) {
         let value = format!("v{n}-{number}");
@@ -155,7 +155,7 @@ async fn compare_and_set(scribe: &mut Scribe) {
         .await;
 }
 
-/// Every checker has to be content with a history.
+/// Asserts that every checker accepts the history.
 fn judge(what: &str, records: Vec<Record>) {
     for (name, verdict) in checker::check_all(&History { records }) {
         assert!(verdict.is_ok(), "{what}: {name}: {verdict:?}");
@@ -172,8 +172,8 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     panic!("not within 30 s: {what}");
 }
 
-/// One direction is cut: what node 0 writes does not get to node 1, the other way it does. `far` asks node 0, `other`
-/// asks node 1.
+/// Cuts one direction: writes on node 0 do not reach node 1, but the reverse works. `far` calls node 0, and `other`
+/// calls node 1.
 async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe) {
     target
         .act(Action::Wire(0, 1, Wire::Blackhole))
@@ -229,7 +229,7 @@ async fn one_way(target: &mut HansaTarget, far: &mut Scribe, other: &mut Scribe)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn real_processes_are_loaded_broken_healed_and_judged() {
+async fn real_processes_pass_the_checkers_after_load_faults_and_healing() {
     let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let processes: Vec<u32> = (0..3)
@@ -239,7 +239,7 @@ async fn real_processes_are_loaded_broken_healed_and_judged() {
     one_of_each(&mut near, 0).await;
     compare_and_set(&mut near).await;
 
-    // The session goes along to another region, and sees there what it wrote here.
+    // The session moves to another region, and reads its own write there.
     let kept = Intent {
         tie: Tie::Keeps,
         ..Intent::plain(Op::Put, "registers/kept", text("k1"), Level::Eventual)
@@ -261,7 +261,7 @@ async fn real_processes_are_loaded_broken_healed_and_judged() {
     );
     assert_eq!(got.token_in, kept.token_out);
 
-    // A dead node: its clients fail, the others go on; it comes back.
+    // While a node is down, only its clients fail. The node then restarts.
     target.act(Action::Kill(0)).await.unwrap();
     target.act(Action::Kill(0)).await.unwrap();
     let mut far = scribe(&target, 2, 0, clock);
@@ -342,7 +342,7 @@ async fn real_processes_are_loaded_broken_healed_and_judged() {
     judge("all of it", records);
 }
 
-/// Processor time that a process has had, in ticks of the system.
+/// The CPU time of a process, in clock ticks.
 fn ticks(id: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{id}/stat")).unwrap();
     let fields: Vec<&str> = text
@@ -356,7 +356,7 @@ fn ticks(id: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_stand_still_run_slowly_and_go_on() {
+async fn processes_can_be_paused_throttled_and_resumed() {
     let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let id = target.cluster().process_id(1).unwrap();
@@ -371,7 +371,7 @@ async fn processes_stand_still_run_slowly_and_go_on() {
     let record = scribe.client.perform(&get(), clock, short).await;
     assert_eq!(record.status, Status::Fail, "{}", record.describe());
     assert_eq!(ticks(id), before, "it stands still");
-    // A start of one that stands lets it go on: it is the same process.
+    // Starting a paused node resumes the same process.
     target.act(Action::Start(1)).await.unwrap();
     scribe.succeeds(get()).await;
     assert_eq!(target.cluster().process_id(1), Some(id));
@@ -383,7 +383,7 @@ async fn processes_stand_still_run_slowly_and_go_on() {
     assert_eq!(ticks(id), before, "its turns do not wake it");
     target.act(Action::Resume(1)).await.unwrap();
     scribe.succeeds(get()).await;
-    // One that is throttled or stands can be ended all the same.
+    // A throttled or paused process can still be stopped.
     target.act(Action::Stop(1)).await.unwrap();
     target.act(Action::Pause(1)).await.unwrap();
     target.act(Action::Start(1)).await.unwrap();
@@ -394,7 +394,7 @@ async fn processes_stand_still_run_slowly_and_go_on() {
     target.settle(SETTLED).await.unwrap();
     assert_eq!(target.deaths(), Vec::<String>::new());
 
-    // One that ends by itself is reported, once, and started again by a start.
+    // A process that exits unexpectedly is reported once, and `Start` restarts it.
     let id = target.cluster().process_id(1).unwrap();
     let killed = Command::new("kill").args(["-9", &id.to_string()]).status();
     assert!(killed.unwrap().success());
@@ -415,7 +415,7 @@ async fn processes_stand_still_run_slowly_and_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_data_is_gone_or_old_or_damaged_comes_back_without_its_vote() {
+async fn a_node_with_lost_old_or_damaged_data_restarts_without_its_vote() {
     for damage in [Data::Wipe, Data::Restore, Data::FlipBit, Data::Misdirect] {
         let mut target = HansaTarget::start(spec()).await.unwrap();
         let clock = RunClock::start();
@@ -454,7 +454,7 @@ async fn a_node_whose_data_is_gone_or_old_or_damaged_comes_back_without_its_vote
     }
 }
 
-/// Stops a node and starts it as this version.
+/// Stops a node and restarts it with this version.
 async fn becomes(target: &mut HansaTarget, node: NodeIndex, program: Program) {
     for action in [
         Action::Program(node, program),
@@ -466,7 +466,7 @@ async fn becomes(target: &mut HansaTarget, node: NodeIndex, program: Program) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_way_back() {
+async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrades() {
     let mut target = HansaTarget::start(spec()).await.unwrap();
     target.settle(SETTLED).await.unwrap();
     let clock = RunClock::start();
@@ -512,7 +512,7 @@ async fn a_new_format_is_written_when_every_node_reads_it_and_then_there_is_no_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_process_on_a_copy_of_the_data_costs_nothing_that_was_acknowledged() {
+async fn a_cloned_node_loses_no_acknowledged_write() {
     let mut target = HansaTarget::start(spec()).await.unwrap();
     let clock = RunClock::start();
     let mut scribe = scribe(&target, 1, 0, clock);
@@ -524,7 +524,7 @@ async fn a_second_process_on_a_copy_of_the_data_costs_nothing_that_was_acknowled
     for n in 0..10 {
         for (node, scribe) in scribes.iter_mut().enumerate() {
             for level in [Level::Session, Level::Strong] {
-                // Refusals are allowed, of the node that the others hear no more above all.
+                // Errors are allowed, especially from the node that the others now ignore.
                 let value = format!("{level:?}-{n}-{node}");
                 let put = Intent::plain(Op::Put, "registers/cloned", text(&value), level);
                 scribe.tries(put).await;
@@ -546,7 +546,7 @@ async fn a_second_process_on_a_copy_of_the_data_costs_nothing_that_was_acknowled
     judge("all of it", records);
 }
 
-/// Whether a node says that its clock differs from those of the others.
+/// Whether a node reports that its clock differs from the other nodes' clocks.
 async fn is_off(target: &HansaTarget, node: NodeIndex) -> bool {
     let url = format!("http://{}", target.cluster().addresses(node).client);
     let admin = Admin::connect(&url, DEADLINE).await.unwrap();
@@ -555,7 +555,7 @@ async fn is_off(target: &HansaTarget, node: NodeIndex) -> bool {
     !status.clock_trouble.is_empty()
 }
 
-/// A cluster; `None` when this machine has no means for what it needs, which is said.
+/// Starts a cluster. Prints the reason and returns `None` if this machine cannot run it.
 async fn if_possible(spec: Spec) -> Option<HansaTarget> {
     match HansaTarget::start(spec).await {
         Ok(target) => Some(target),
@@ -570,7 +570,7 @@ async fn if_possible(spec: Spec) -> Option<HansaTarget> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wall_clocks_jump_and_are_mended_while_the_node_runs() {
+async fn wall_clocks_jump_and_are_corrected_while_the_node_runs() {
     let spec = Spec {
         clocks: true,
         ..spec()
@@ -595,8 +595,8 @@ fn wall_ms() -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wall_clocks_show_what_they_are_told() {
-    /// What reading a clock in whole milliseconds, and setting it, may add.
+async fn wall_clocks_follow_the_injected_faults() {
+    /// The error from reading and setting a clock in whole milliseconds.
     const SLACK_MS: f64 = 5.0;
     let layout = Layout {
         regions: 1,
@@ -613,7 +613,7 @@ async fn wall_clocks_show_what_they_are_told() {
     };
     let url = format!("http://{}", target.cluster().addresses(0).client);
     Admin::connect(&url, DEADLINE).await.unwrap();
-    // A rate counts from when the process has loaded the library, which the harness takes for the moment of the spawn.
+    // A rate applies from when the process loads the library, but the harness counts from the spawn.
     let loading = wall_ms() - spawned;
     let mut scribe = scribe(&target, 1, 0, RunClock::start());
     let clocks = [
@@ -631,14 +631,14 @@ async fn wall_clocks_show_what_they_are_told() {
             target.act(Action::Clock(0, clock)).await.unwrap();
             [early, wall_ms()]
         };
-        // What is tried here is the passing of time. In so long a rate gains five times the slack, and the node's own time, which
-        // never goes back, is surely ahead of what it showed before.
+        // This test is about elapsed time. During this sleep, a rate gains five times the slack, and the node's monotonic time
+        // passes any value that it showed before.
         tokio::time::sleep(Duration::from_millis(600)).await;
         let before = wall_ms();
         let value = format!("v{number}");
         let put = Intent::plain(Op::Put, "registers/r", text(&value), Level::Eventual);
-        // The stamp of the write, whose milliseconds follow the four bytes of the strong version. The clock in a node's status would
-        // not do: it is carried on from the last time that the driver published it, at the true rate.
+        // Use the write's timestamp, whose milliseconds follow the four bytes of the strong version. The clock in a node's status is
+        // unsuitable, because it is extrapolated at the true rate from the driver's last update.
         let etag = scribe.succeeds(put).await.etag.unwrap();
         let after = wall_ms();
         let shown = u64::from_str_radix(&etag[8..20], 16).unwrap() as f64;
@@ -650,7 +650,7 @@ async fn wall_clocks_show_what_they_are_told() {
                 let [a, b] = [before - late - loading, after - early].map(|it| it * gained);
                 (before + a.min(b), after + a.max(b))
             }
-            // Who notices that it stands still goes on without it.
+            // A node that notices a frozen clock continues without it.
             Clock::Frozen => (early, after),
         };
         assert!(
@@ -662,7 +662,7 @@ async fn wall_clocks_show_what_they_are_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cuts_and_failing_disks_cost_nothing_that_was_acknowledged() {
+async fn power_cuts_and_failing_disks_lose_no_acknowledged_write() {
     let plain = HansaTarget::start(spec()).await;
     let mut plain = plain.unwrap();
     let refused = plain.act(Action::Disk(1, Disk::Full)).await.unwrap_err();
@@ -689,7 +689,7 @@ async fn power_cuts_and_failing_disks_cost_nothing_that_was_acknowledged() {
             assert_ne!(first.status, Status::Ok, "{}", first.describe());
             let healthy = Action::Disk(1, Disk::Healthy);
             target.act(healthy).await.unwrap();
-            // What a failed sync left behind nobody knows: until it is started again the node takes nothing.
+            // The disk's state after a failed sync is unknown, so the node rejects writes until it restarts.
             let second = scribe.does(put("f2")).await;
             assert_eq!(second.error.as_deref(), Some("STORE_FAILED"));
         }
@@ -703,7 +703,7 @@ async fn power_cuts_and_failing_disks_cost_nothing_that_was_acknowledged() {
     let slow = scribe.succeeds(slow).await;
     let took = slow.complete_ns.unwrap() - slow.invoke_ns;
     assert!(took >= 200_000_000, "{took} ns");
-    // Healing also starts a node again that met a failed sync.
+    // Healing also restarts a node that had a failed sync.
     target.act(Action::Disk(1, Disk::FailSyncs)).await.unwrap();
     let put = |value| Intent::plain(Op::Put, "registers/failed", text(value), Level::Eventual);
     assert_ne!(scribe.does(put("f3")).await.status, Status::Ok);
@@ -720,9 +720,9 @@ async fn power_cuts_and_failing_disks_cost_nothing_that_was_acknowledged() {
     judge("all of it", records);
 }
 
-/// The whole runner, on a cluster that it did not start.
+/// Runs the whole runner on a cluster that it did not start.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_somebody_else_runs_is_tested_without_faults() {
+async fn an_external_cluster_is_tested_without_faults() {
     let theirs = HansaTarget::start(spec()).await.unwrap();
     let url = format!("http://{}", theirs.cluster().addresses(1).client);
     let folder = tempfile::tempdir().unwrap();

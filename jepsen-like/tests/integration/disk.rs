@@ -1,6 +1,6 @@
-//! The disk that keeps only what was synced: what it keeps, how it fails, and a real node on it.
+//! Tests of the disk that keeps only synced data: its durability rules, its faults, and a real node on it.
 //!
-//! Where this machine does not permit FUSE file systems, the cases say `not run:` and why.
+//! If this machine does not permit FUSE file systems, the tests print `not run:` and the reason.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -46,8 +46,8 @@ fn names(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_was_synced_stays_and_the_rest_goes() {
-    let Some(bench) = bench("what_was_synced_stays_and_the_rest_goes") else {
+fn power_cut_keeps_only_synced_data() {
+    let Some(bench) = bench("power_cut_keeps_only_synced_data") else {
         return;
     };
     let file = write_synced(&bench.at("kept"), b"synced ");
@@ -67,7 +67,7 @@ fn what_was_synced_stays_and_the_rest_goes() {
     assert_eq!(fs::read(bench.at("kept")).unwrap(), b"synced ");
     assert_eq!(bench.disk.counters().lost, 21 + 6);
 
-    // A size is synced too, and a cut-off file comes back whole.
+    // The size also needs a sync, so an unsynced truncation is undone.
     let file = write_synced(&bench.at("kept"), &[7; 10_000]);
     file.set_len(5).unwrap();
     file.write_at(b"x", 9000).unwrap();
@@ -82,9 +82,8 @@ fn what_was_synced_stays_and_the_rest_goes() {
 }
 
 #[test]
-fn a_write_that_syncs_by_itself_is_durable_and_a_direct_one_is_not() {
-    let Some(bench) = bench("a_write_that_syncs_by_itself_is_durable_and_a_direct_one_is_not")
-    else {
+fn a_synchronous_write_is_durable_and_a_direct_write_is_not() {
+    let Some(bench) = bench("a_synchronous_write_is_durable_and_a_direct_write_is_not") else {
         return;
     };
     for (name, flag) in [
@@ -116,8 +115,8 @@ fn a_write_that_syncs_by_itself_is_durable_and_a_direct_one_is_not() {
 }
 
 #[test]
-fn a_rename_needs_a_sync_and_is_done_or_not_done() {
-    let Some(bench) = bench("a_rename_needs_a_sync_and_is_done_or_not_done") else {
+fn a_rename_needs_a_sync_and_is_atomic() {
+    let Some(bench) = bench("a_rename_needs_a_sync_and_is_atomic") else {
         return;
     };
     write_synced(&bench.at("settings"), b"old");
@@ -134,7 +133,7 @@ fn a_rename_needs_a_sync_and_is_done_or_not_done() {
     assert_eq!(names(bench.path()), ["settings"]);
     assert_eq!(fs::read(bench.at("settings")).unwrap(), b"new");
 
-    // Between directories either sync will do, and the file is never in both or in none.
+    // For a rename between directories, a sync of either is enough. The file always ends up in exactly one of them.
     for side in ["from", "to"] {
         fs::create_dir_all(bench.at("from")).unwrap();
         fs::create_dir_all(bench.at("to")).unwrap();
@@ -181,12 +180,12 @@ fn a_removal_needs_a_sync_and_an_open_file_outlives_it() {
 }
 
 #[test]
-fn the_strict_disk_keeps_a_name_only_with_its_directory() {
+fn the_strict_disk_keeps_a_name_only_after_a_directory_sync() {
     let settings = Settings {
         entries: Entries::WithDirectory,
         lying: false,
     };
-    let case = "the_strict_disk_keeps_a_name_only_with_its_directory";
+    let case = "the_strict_disk_keeps_a_name_only_after_a_directory_sync";
     let Some(bench) = crate::disk_support::bench_with(case, settings) else {
         return;
     };
@@ -207,9 +206,9 @@ fn the_strict_disk_keeps_a_name_only_with_its_directory() {
 }
 
 #[test]
-fn a_torn_write_leaves_whole_sectors_of_what_was_not_synced() {
+fn a_torn_write_keeps_whole_sectors_of_unsynced_data() {
     const SECTOR: usize = 512;
-    let Some(bench) = bench("a_torn_write_leaves_whole_sectors_of_what_was_not_synced") else {
+    let Some(bench) = bench("a_torn_write_keeps_whole_sectors_of_unsynced_data") else {
         return;
     };
     let (mut nothing, mut prefixes, mut gaps, mut out_of_order) = (0, 0, 0, 0);
@@ -247,8 +246,8 @@ fn a_torn_write_leaves_whole_sectors_of_what_was_not_synced() {
 }
 
 #[test]
-fn each_file_is_torn_by_itself() {
-    let Some(bench) = bench("each_file_is_torn_by_itself") else {
+fn each_file_is_torn_independently() {
+    let Some(bench) = bench("each_file_is_torn_independently") else {
         return;
     };
     let mut seen = std::collections::BTreeSet::new();
@@ -262,16 +261,15 @@ fn each_file_is_torn_by_itself() {
         bench.disk.act_data(Data::Tear).unwrap();
         seen.insert(paths.map(|path| fs::read(path).unwrap()));
     }
-    // Nothing, the first, or both: a write within a sector is there or not.
+    // Each file keeps no write, the first write or both. A write within one sector is atomic.
     assert!(seen.len() > 6, "{seen:?}");
     let short = |bytes: &Vec<u8>| [&b""[..], b"first", b"firstsecond"].contains(&&bytes[..]);
     assert!(seen.iter().flatten().all(short), "{seen:?}");
 }
 
 #[test]
-fn a_lost_tail_is_of_files_below_the_top_and_of_what_was_synced_in_it() {
-    let Some(bench) = bench("a_lost_tail_is_of_files_below_the_top_and_of_what_was_synced_in_it")
-    else {
+fn a_lost_tail_drops_only_recent_syncs_in_subdirectories() {
+    let Some(bench) = bench("a_lost_tail_drops_only_recent_syncs_in_subdirectories") else {
         return;
     };
     fs::create_dir(bench.at("store")).unwrap();
@@ -286,7 +284,7 @@ fn a_lost_tail_is_of_files_below_the_top_and_of_what_was_synced_in_it() {
     }
     drop(files);
     bench.disk.power_off();
-    // It counts back from when the power went.
+    // The tail is measured back from the time of the power cut.
     std::thread::sleep(Duration::from_millis(600));
     let done = bench.disk.act_data(Data::LoseTail(500)).unwrap();
     let left = paths.map(|path| fs::read(path).unwrap());
@@ -294,8 +292,8 @@ fn a_lost_tail_is_of_files_below_the_top_and_of_what_was_synced_in_it() {
 }
 
 #[test]
-fn what_a_failed_sync_dropped_no_later_sync_brings_back() {
-    let Some(bench) = bench("what_a_failed_sync_dropped_no_later_sync_brings_back") else {
+fn later_syncs_do_not_restore_data_that_a_failed_sync_dropped() {
+    let Some(bench) = bench("later_syncs_do_not_restore_data_that_a_failed_sync_dropped") else {
         return;
     };
     let file = write_synced(&bench.at("file"), &[1; 8192]);
@@ -329,8 +327,8 @@ fn what_a_failed_sync_dropped_no_later_sync_brings_back() {
 }
 
 #[test]
-fn one_sync_fails_and_everybody_who_had_the_file_open_is_told_once() {
-    let case = "one_sync_fails_and_everybody_who_had_the_file_open_is_told_once";
+fn a_failed_sync_is_reported_once_to_each_open_file() {
+    let case = "a_failed_sync_is_reported_once_to_each_open_file";
     let Some(bench) = bench(case) else {
         return;
     };
@@ -355,8 +353,8 @@ fn one_sync_fails_and_everybody_who_had_the_file_open_is_told_once() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_more_until_something_goes() {
-    let Some(bench) = bench("a_full_disk_takes_nothing_more_until_something_goes") else {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
+    let Some(bench) = bench("a_full_disk_rejects_writes_until_space_is_freed") else {
         return;
     };
     let file = write_synced(&bench.at("file"), &[1; 8192]);
@@ -384,9 +382,9 @@ fn a_full_disk_takes_nothing_more_until_something_goes() {
 }
 
 #[test]
-fn a_slow_sync_blocks_nobody_else() {
+fn a_slow_sync_does_not_block_other_operations() {
     const SLOW: Duration = Duration::from_millis(1500);
-    let Some(bench) = bench("a_slow_sync_blocks_nobody_else") else {
+    let Some(bench) = bench("a_slow_sync_does_not_block_other_operations") else {
         return;
     };
     let file = File::create(bench.at("slow")).unwrap();
@@ -414,7 +412,7 @@ fn a_slow_sync_blocks_nobody_else() {
     assert!(took >= SLOW && begin.elapsed() < 10 * SLOW, "{took:?}");
     assert!(others > 20, "{others} writes and reads meanwhile");
 
-    // A cut comes first: what was being synced is gone.
+    // If the power cut comes before the sync finishes, the data is lost.
     let file = write_at_once(&bench, "cut");
     file.write_at(b"late", 0).unwrap();
     bench.disk.act_disk(Fault::Slow(SLOW.as_millis() as u64));
@@ -431,8 +429,9 @@ fn write_at_once(bench: &Bench, name: &str) -> File {
 }
 
 #[test]
-fn a_flipped_bit_and_a_misdirected_block_are_seen_and_told() {
-    let Some(bench) = bench("a_flipped_bit_and_a_misdirected_block_are_seen_and_told") else {
+fn a_flipped_bit_and_a_misdirected_block_are_visible_and_reported() {
+    let Some(bench) = bench("a_flipped_bit_and_a_misdirected_block_are_visible_and_reported")
+    else {
         return;
     };
     let refused = bench.disk.act_data(Data::FlipBit).unwrap_err();
@@ -468,8 +467,8 @@ fn a_flipped_bit_and_a_misdirected_block_are_seen_and_told() {
 }
 
 #[test]
-fn a_copy_is_kept_and_put_back_and_a_wipe_leaves_nothing() {
-    let Some(bench) = bench("a_copy_is_kept_and_put_back_and_a_wipe_leaves_nothing") else {
+fn a_copy_is_saved_and_restored_and_a_wipe_leaves_nothing() {
+    let Some(bench) = bench("a_copy_is_saved_and_restored_and_a_wipe_leaves_nothing") else {
         return;
     };
     let refused = bench.disk.act_data(Data::Restore).unwrap_err();
@@ -496,8 +495,8 @@ fn a_copy_is_kept_and_put_back_and_a_wipe_leaves_nothing() {
 }
 
 #[test]
-fn a_program_runs_from_it_so_files_can_be_mapped() {
-    let Some(bench) = bench("a_program_runs_from_it_so_files_can_be_mapped") else {
+fn disk_supports_memory_mapping_by_running_a_program() {
+    let Some(bench) = bench("disk_supports_memory_mapping_by_running_a_program") else {
         return;
     };
     fs::copy("/bin/sh", bench.at("sh")).unwrap();
@@ -507,8 +506,8 @@ fn a_program_runs_from_it_so_files_can_be_mapped() {
 }
 
 #[test]
-fn a_busy_disk_is_unmounted_all_the_same() {
-    let Some(bench) = bench("a_busy_disk_is_unmounted_all_the_same") else {
+fn a_busy_disk_can_be_unmounted() {
+    let Some(bench) = bench("a_busy_disk_can_be_unmounted") else {
         return;
     };
     let file = write_synced(&bench.at("file"), b"bytes");
@@ -525,9 +524,9 @@ fn a_busy_disk_is_unmounted_all_the_same() {
 }
 
 #[test]
-fn how_much_a_sync_costs() {
+fn sync_cost_is_measured() {
     const SYNCS: u32 = 300;
-    let Some(bench) = bench("how_much_a_sync_costs") else {
+    let Some(bench) = bench("sync_cost_is_measured") else {
         return;
     };
     let measure = |dir: &Path| {
@@ -563,23 +562,23 @@ mod a_node_on_it {
     }
 
     #[test]
-    fn keeps_what_it_acknowledged_with_fjall() {
-        keeps("keeps_what_it_acknowledged_with_fjall", "fjall", None);
+    fn node_keeps_acknowledged_writes_with_fjall() {
+        keeps("node_keeps_acknowledged_writes_with_fjall", "fjall", None);
     }
 
     #[test]
-    fn keeps_what_it_acknowledged_with_sled() {
-        keeps("keeps_what_it_acknowledged_with_sled", "sled", None);
+    fn node_keeps_acknowledged_writes_with_sled() {
+        keeps("node_keeps_acknowledged_writes_with_sled", "sled", None);
     }
 
-    /// Names too are synced where POSIX asks for it.
+    /// The node also syncs directory entries where POSIX requires it.
     #[test]
-    fn keeps_what_it_acknowledged_on_a_strict_disk() {
+    fn node_keeps_acknowledged_writes_on_a_strict_disk() {
         let strict = Settings {
             entries: Entries::WithDirectory,
             ..Settings::default()
         };
-        let case = "keeps_what_it_acknowledged_on_a_strict_disk";
+        let case = "node_keeps_acknowledged_writes_on_a_strict_disk";
         for engine in ["fjall", "sled"] {
             let found = node::power_cuts(case, engine, strict, CUT);
             assert!(matches!(found, None | Some(Outcome::Kept)), "{found:?}");
@@ -587,18 +586,19 @@ mod a_node_on_it {
     }
 
     #[test]
-    fn acknowledges_nothing_after_a_failed_sync() {
-        let case = "acknowledges_nothing_after_a_failed_sync";
+    fn node_acknowledges_nothing_after_a_failed_sync() {
+        let case = "node_acknowledges_nothing_after_a_failed_sync";
         for engine in ["fjall", "sled"] {
             keeps(case, engine, Some(Fault::FailSyncs));
             keeps(case, engine, Some(Fault::FailSync));
         }
     }
 
-    /// The system tells each open file once that something did not reach the disk. The engine may have been told, in the background.
+    /// The kernel reports a write-back error once to each open file. The storage engine may have consumed that error in the
+    /// background.
     #[test]
-    fn acknowledges_nothing_after_a_sync_that_failed_for_the_engine() {
-        let case = "acknowledges_nothing_after_a_sync_that_failed_for_the_engine";
+    fn node_acknowledges_nothing_after_a_failed_background_sync() {
+        let case = "node_acknowledges_nothing_after_a_failed_background_sync";
         for (engine, files) in [("fjall", ".jnl"), ("sled", "db/db")] {
             let accident = Accident {
                 written_off: Some(files),
@@ -609,10 +609,10 @@ mod a_node_on_it {
         }
     }
 
-    /// What the disk never got is still to be seen, for as long as the machine runs.
+    /// Data that never reached the disk stays readable from the page cache until the power is cut.
     #[test]
-    fn shows_nothing_after_a_failed_sync_that_a_power_cut_takes_away() {
-        let case = "shows_nothing_after_a_failed_sync_that_a_power_cut_takes_away";
+    fn node_serves_only_durable_data_after_a_failed_sync() {
+        let case = "node_serves_only_durable_data_after_a_failed_sync";
         for engine in ["fjall", "sled"] {
             let found = node::shown_after_a_failed_sync(case, engine);
             if let Some((shown, missing)) = found {
@@ -623,15 +623,15 @@ mod a_node_on_it {
     }
 
     #[test]
-    fn acknowledges_nothing_that_a_full_disk_did_not_take() {
-        let case = "acknowledges_nothing_that_a_full_disk_did_not_take";
+    fn node_acknowledges_no_write_that_a_full_disk_rejected() {
+        let case = "node_acknowledges_no_write_that_a_full_disk_rejected";
         for engine in ["fjall", "sled"] {
             keeps(case, engine, Some(Fault::Full));
         }
     }
 
-    /// A hole in what was never acknowledged looks like damage to `sled`: it may refuse it, and then the node has to say
-    /// so. It may not go on without what it had acknowledged.
+    /// A hole in unacknowledged data looks like corruption to `sled`. The node may then fail to start with an error, but
+    /// it must not run without its acknowledged writes.
     fn never_forgets(case: &str, engine: &str) {
         let data = Data::Tear;
         let found = node::power_cuts(case, engine, Settings::default(), Accident { data, ..CUT });
@@ -647,23 +647,29 @@ mod a_node_on_it {
     }
 
     #[test]
-    fn never_forgets_after_torn_writes_with_fjall() {
-        never_forgets("never_forgets_after_torn_writes_with_fjall", "fjall");
+    fn node_never_loses_data_silently_after_torn_writes_with_fjall() {
+        never_forgets(
+            "node_never_loses_data_silently_after_torn_writes_with_fjall",
+            "fjall",
+        );
     }
 
     #[test]
-    fn never_forgets_after_torn_writes_with_sled() {
-        never_forgets("never_forgets_after_torn_writes_with_sled", "sled");
+    fn node_never_loses_data_silently_after_torn_writes_with_sled() {
+        never_forgets(
+            "node_never_loses_data_silently_after_torn_writes_with_sled",
+            "sled",
+        );
     }
 
-    /// The check can fail.
+    /// A negative control: the check is able to fail.
     #[test]
-    fn loses_what_it_acknowledged_when_syncs_do_nothing() {
+    fn node_loses_acknowledged_writes_when_syncs_do_nothing() {
         let lying = Settings {
             lying: true,
             ..Settings::default()
         };
-        let case = "loses_what_it_acknowledged_when_syncs_do_nothing";
+        let case = "node_loses_acknowledged_writes_when_syncs_do_nothing";
         let found = node::power_cuts(case, "fjall", lying, CUT);
         match found {
             None => {}

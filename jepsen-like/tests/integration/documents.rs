@@ -1,14 +1,14 @@
-//! The commands that documents name exist, with the options and values that they are shown with. Whether they do what the documents
-//! say is tested beside the command line (`client/cli/tests/end_to_end/demo.rs`).
+//! Tests that the documented commands exist, with their options and values. Their behavior is tested with the command line
+//! (`client/cli/tests/end_to_end/demo.rs`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// How documents call `hansa`.
+/// The ways in which documents invoke `hansa`.
 const HANSA: [&str; 3] = ["hansa ", "cargo run -- ", "cargo run --release -- "];
 
-/// How they call the harness.
+/// The ways in which documents invoke the harness.
 const HARNESS: [&str; 5] = [
     "hansa-jepsen ",
     "target/release/hansa-jepsen ",
@@ -38,7 +38,7 @@ fn documents() -> Vec<PathBuf> {
     folders.into_iter().flat_map(in_folder).collect()
 }
 
-/// Lines of blocks, and what stands between backticks.
+/// The lines of code blocks, and the inline code spans.
 fn code(document: &str) -> Vec<&str> {
     let (mut found, mut in_block) = (Vec::new(), false);
     for line in document.lines() {
@@ -51,20 +51,20 @@ fn code(document: &str) -> Vec<&str> {
     found
 }
 
-/// What stands behind one of these calls.
+/// The arguments that follow one of these invocations.
 fn behind<'a>(code: &'a str, calls: &[&str]) -> Option<&'a str> {
     calls.iter().find_map(|call| code.strip_prefix(call))
 }
 
-/// Asks a command for its help with all that it is called with: what it does not know is told first.
+/// Runs a command with its arguments and `--help`. Unknown arguments are reported before the help is printed.
 fn refused(program: &Path, words: &str) -> Option<String> {
-    // A shell takes the words apart. What stands behind `--` is no option.
+    // A shell splits the words. Arguments after `--` are not options.
     let (words, _) = words.split_once(" -- ").unwrap_or((words, ""));
     let (words, _) = words
         .split_once([';', '&', '|', '>'])
         .unwrap_or((words, ""));
     let (words, _) = words.split_once(" #").unwrap_or((words, ""));
-    // What may be left out stands in brackets.
+    // Optional arguments are written in brackets.
     let words = words.replace(['[', ']'], "");
     let output = Command::new("bash")
         .args(["-c", &format!("\"$0\" {words} --help")])
@@ -85,7 +85,7 @@ fn documented_commands_exist_with_their_options() {
         for code in code(&document) {
             let told = match (behind(code, &HANSA), behind(code, &HARNESS)) {
                 (Some(words), _) => refused(&hansa, words),
-                // In a build that can break rules only.
+                // This command exists only in builds with mutants.
                 (None, Some(words)) if words.starts_with("mutants") => continue,
                 (None, Some(words)) => refused(harness, words),
                 (None, None) => continue,

@@ -1,7 +1,6 @@
-//! The checkers against a database that is not ours: etcd keeps what it promises, and is caught where the history claims
-//! more for it than it promises.
+//! Runs the checkers against etcd. It passes, and fails when the history claims a stronger guarantee than etcd gives.
 //!
-//! Where `etcd` is not installed these tests say `not run:` and why.
+//! If `etcd` is not installed, these tests print `not run:` and the reason.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,7 +46,7 @@ fn options(seed: u64, nemeses: &[Nemesis], round: Duration, folder: &Path) -> Op
     }
 }
 
-/// The members are nearer than continents: elections take less of the short time.
+/// Use short round trips, so that elections take less of the short run.
 async fn cluster(reads: Reads) -> anyhow::Result<EtcdTarget> {
     let round_trips = [30, 50, 70].map(Duration::from_millis).to_vec();
     let options = EtcdOptions {
@@ -120,7 +119,7 @@ async fn a_member_that_lost_its_disk_is_replaced_and_nothing_is_lost() {
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEY: &str = "registers/k";
 
-/// One operation at a member, by a client of its own.
+/// Runs one operation on a member, with a new client.
 async fn ask(target: &EtcdTarget, node: usize, op: Op, value: Option<&str>) -> Record {
     let intent = Intent {
         op,
@@ -136,7 +135,7 @@ async fn ask(target: &EtcdTarget, node: usize, op: Op, value: Option<&str>) -> R
     client.perform(&intent, RunClock::start(), deadline).await
 }
 
-/// Puts at a member until it takes one, which it does once the others have a leader; returns the value.
+/// Retries puts on a member until one succeeds, which needs a leader. Returns the value.
 async fn put(target: &EtcdTarget, node: usize, name: &str) -> String {
     let clock = RunClock::start();
     for attempt in 0.. {
@@ -151,7 +150,7 @@ async fn put(target: &EtcdTarget, node: usize, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_member_that_hears_nobody_shows_what_it_has_and_proves_nothing() {
+async fn an_isolated_member_serves_local_reads_but_no_linearizable_reads() {
     if is_missing("an isolated member of etcd") {
         return;
     }

@@ -1,4 +1,4 @@
-//! Planned runs of the simulator: a scenario is a run, faults do what they say, and what fails is made small.
+//! Tests of planned simulator runs: scenarios are deterministic, faults have their stated effect, and failures shrink.
 
 use hansa_consistency::rules::Rules;
 use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
@@ -21,7 +21,7 @@ fn run(scenario: &Scenario) -> Run {
 }
 
 #[test]
-fn the_same_scenario_is_the_same_run_also_when_read_from_a_file() {
+fn a_scenario_is_deterministic_even_when_read_from_a_file() {
     let all = choice(
         Workload::All,
         Levels::Mixed,
@@ -37,7 +37,7 @@ fn the_same_scenario_is_the_same_run_also_when_read_from_a_file() {
 }
 
 #[test]
-fn composed_faults_are_survived_and_most_operations_done() {
+fn cluster_survives_combined_faults_and_most_operations_succeed() {
     let nemeses = [
         [Nemesis::RegionIsolation, Nemesis::ClockDrift],
         [Nemesis::HalfOpen, Nemesis::TornWrite],
@@ -56,16 +56,16 @@ fn composed_faults_are_survived_and_most_operations_done() {
 }
 
 #[test]
-fn what_the_simulator_cannot_do_is_named() {
+fn unsupported_faults_are_reported() {
     let run = run(&choice(Workload::Register, Levels::Strong, &[Nemesis::ClonedNode]).draw(1));
     let why = &run.refused[&Nemesis::ClonedNode];
     assert!(why.contains("one process per node"), "{why}");
 }
 
-/// When, kind, phase, regions that are cut off, whether a majority is connected.
+/// The time, kind, phase and isolated regions of a fault line, and whether a majority is connected.
 type FaultLine = (u64, String, String, Vec<String>, bool);
 
-/// The fault lines of a history; `None` when one does not say what it has to.
+/// The fault lines of a history; `None` if a line lacks a required field.
 fn fault_lines(history: &[Record]) -> Option<Vec<FaultLine>> {
     let read = |record: &Record| {
         let Some(Datum::Json(value)) = &record.value else {
@@ -130,7 +130,7 @@ fn an_isolated_region_is_named_and_serves_eventual_but_no_strong_operations() {
                     Some(Level::Eventual) if record.ack_regions.is_none() => {
                         assert!(ok, "{}", record.describe());
                     }
-                    // Every operation of a quorum in a region alone ends without one.
+                    // An isolated region has no quorum, so every strong operation fails.
                     Some(Level::Strong) => assert!(!ok, "{}", record.describe()),
                     _ => {}
                 }
@@ -153,7 +153,7 @@ mod broken {
     use hansa_consistency::rules::Mutant;
     use hansa_jepsen::shrink::shrink;
 
-    /// Fewer than the command takes: enough to drop every fault that is not needed.
+    /// Smaller than the command's budget, but enough to drop every unnecessary fault.
     const BUDGET: u64 = 25;
 
     fn broken(scenario: &Scenario) -> Run {
@@ -187,12 +187,12 @@ mod broken {
         assert!(again.violations.iter().any(|(by, _)| *by == property));
         let once_more = shrink(&scenario, &property, BUDGET, broken).unwrap();
         assert_eq!(once_more.scenario, shrunk.scenario);
-        // With the rule in force there is nothing to shrink.
+        // Without the mutant, there is no failure to shrink.
         assert!(shrink(&scenario, &property, BUDGET, run).is_none());
     }
 
     #[test]
-    fn planned_faults_show_broken_rules() {
+    fn planned_faults_detect_mutants() {
         let caught = |mutant, workload, levels, nemeses: &[Nemesis]| {
             let choice = choice(workload, levels, nemeses);
             (1..=60).any(|seed| {

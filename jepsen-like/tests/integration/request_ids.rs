@@ -1,4 +1,4 @@
-//! Request ids on real processes: histories have them, writes are repeated under them, and the checker judges that.
+//! Tests request IDs on real processes: histories record them, retries reuse them, and the checker verifies the result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use hansa_jepsen::workload::{Generator, Intent, Levels, Tie, Workload};
 
 use crate::support::program;
 
-/// Longer than any operation takes that is not meant to fail.
+/// A deadline that no operation should reach unless it is meant to fail.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The deadline of an operation that is meant to end without an answer.
 const SHORT: Duration = Duration::from_millis(500);
@@ -52,14 +52,14 @@ fn increment(key: &str, amount: i64, level: Level, identified: bool) -> Intent {
     }
 }
 
-/// An increment that ends without an answer, because the node that was asked stands still; it may go on with it later.
+/// An increment that times out because its node is paused. The node may still apply it later.
 async fn unanswered(
     target: &mut HansaTarget,
     client: &mut HansaClient,
     (intent, node): (&Intent, NodeIndex),
     clock: RunClock,
 ) -> Record {
-    // The connection has to be there: what is never sent is not applied.
+    // Establish the connection first, because a request that is never sent is never applied.
     let read = Intent {
         op: match intent.op {
             Op::Incr => Op::Read,
@@ -78,7 +78,7 @@ async fn unanswered(
     record
 }
 
-/// What every region shows of this counter once all is quiet, and the lines that say so.
+/// The counter's total in every region after the cluster has settled, and the lines of those final reads.
 async fn totals(target: &mut HansaTarget, key: &str, clock: RunClock) -> (Vec<i64>, Vec<Record>) {
     target.settle(SETTLED).await.unwrap();
     let lines = target.finals(&[key.to_owned()], clock).await;
@@ -86,7 +86,7 @@ async fn totals(target: &mut HansaTarget, key: &str, clock: RunClock) -> (Vec<i6
     (finals.filter_map(Record::integer).collect(), lines)
 }
 
-/// The same history as if some line had not taken part in the deduplication: the totals count it once more.
+/// The history as if deduplication had missed one attempt, so that the totals count it again.
 fn counted_again(records: &[Record], amount: i64) -> History {
     let mut records = records.to_vec();
     for record in records.iter_mut().filter(|record| record.op == Op::Final) {
@@ -101,7 +101,7 @@ fn judged(history: &History) -> Verdict {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_of_unknown_outcome_is_repeated_under_its_id_and_counts_once() {
+async fn a_write_with_unknown_outcome_is_retried_with_its_id_and_counts_once() {
     let mut target = start().await;
     let clock = RunClock::start();
     for (process, level, amount, elsewhere) in [
@@ -142,7 +142,7 @@ async fn a_write_of_unknown_outcome_is_repeated_under_its_id_and_counts_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_compare_and_set_is_told_its_outcome() {
+async fn a_retried_compare_and_set_returns_its_original_outcome() {
     let mut target = start().await;
     let clock = RunClock::start();
     let mut client = target.client(1, 0).unwrap();
@@ -172,7 +172,7 @@ async fn a_repeated_compare_and_set_is_told_its_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn below_strong_a_write_repeated_at_another_node_takes_effect_once() {
+async fn a_weak_write_retried_on_another_node_takes_effect_once() {
     let mut target = start().await;
     let clock = RunClock::start();
     let mut client = target.client(1, 0).unwrap();
@@ -180,7 +180,7 @@ async fn below_strong_a_write_repeated_at_another_node_takes_effect_once() {
     let intent = increment(key, 1, Level::Eventual, true);
     let first = unanswered(&mut target, &mut client, (&intent, 0), clock).await;
     client.move_to(1);
-    // The node that took it is asked, if it did.
+    // The new node queries the node that may have accepted the write.
     let again = client.repeat(clock, DEADLINE).await.unwrap();
     assert_eq!(again.request_id, first.request_id);
     let known = again.status == Status::Ok;
@@ -220,7 +220,7 @@ async fn counters_with_and_without_ids_differ() {
         );
     }
 
-    // Without an id nobody can ask again.
+    // A write without an ID cannot be retried.
     let intent = increment("counters/unnamed", 1, Level::Session, false);
     let record = unanswered(&mut target, &mut client, (&intent, 0), clock).await;
     assert_eq!(record.request_id, None);

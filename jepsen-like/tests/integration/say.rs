@@ -1,8 +1,8 @@
-//! What a test tells.
+//! Test output that bypasses the test runner's capture.
 
 use std::io::Write as _;
 
-/// Prints one line that the test runner does not swallow: what was measured, or what was not run.
+/// Prints one uncaptured line, such as a measurement or the reason why a test was skipped.
 pub(crate) fn say(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

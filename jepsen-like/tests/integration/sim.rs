@@ -1,4 +1,4 @@
-//! The simulator itself: the same seed is the same run, and what is broken is noticed.
+//! Tests of the simulator: runs are deterministic, and injected bugs are detected.
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::rules::Rules;
@@ -18,7 +18,7 @@ fn the_same_seed_gives_the_same_trace_and_history() {
 }
 
 #[test]
-fn a_few_seeds_are_clean_and_most_of_their_operations_are_done() {
+fn a_few_seeds_are_clean_and_most_of_their_operations_succeed() {
     for seed in 1..=6 {
         let run = run(seed, Rules::default());
         assert!(
@@ -41,7 +41,7 @@ fn sim_stays_clean_when_clients_cancel_operations() {
 }
 
 #[test]
-fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
+fn rebalancing_skips_unreachable_nodes_which_catch_up_later() {
     let mut caught_up = 0;
     for seed in [1, 3, 47] {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Absent), |_| {});
@@ -51,7 +51,8 @@ fn moves_do_without_nodes_that_are_away_and_those_catch_up() {
     assert!(caught_up > 0);
 }
 
-/// A new node's first questions were lost, and it repeated them only with heartbeats that were due. None ever was.
+/// A new node must repeat its lost initial queries even if it sends heartbeats so often that no periodic heartbeat is
+/// ever due.
 #[test]
 fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
     let run = run_shaped(
@@ -64,7 +65,7 @@ fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
 }
 
 #[test]
-fn evicted_regions_begin_anew() {
+fn evicted_regions_rejoin_from_scratch() {
     let is_evicted_and_readmitted = |&seed: &u64| {
         let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);

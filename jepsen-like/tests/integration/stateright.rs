@@ -1,5 +1,5 @@
-//! The linearizability checker agrees with one that shares nothing with it: stateright's tester, on random histories
-//! of one register, some of which have an order and some of which have none.
+//! Compares the linearizability checker with an independent implementation, stateright's tester, on random valid and
+//! invalid histories of one register.
 
 use hansa_jepsen::checker::{Verdict, linearizable};
 use hansa_jepsen::history::{
@@ -11,16 +11,16 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 
 /// Histories for each of the two registers.
 const HISTORIES: u64 = 5_000;
-/// Most operations in one: stateright tries every order.
+/// The maximum number of operations in a history, because stateright tries every order.
 const OPERATIONS: u64 = 8;
-/// Processes with an operation under way at once.
+/// The number of processes with an operation in flight at the same time.
 const AT_ONCE: u64 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Call {
     Read,
     Write(u64),
-    /// Stores the second where the first is.
+    /// Stores the second value if the register holds the first.
     Swap(Option<u64>, u64),
 }
 
@@ -31,7 +31,7 @@ enum Answer {
     Swapped(bool),
 }
 
-/// The register with compare-and-set, as plainly as it can be said.
+/// A minimal model of a register with compare-and-set.
 #[derive(Clone, Debug, Default)]
 struct Cell(Option<u64>);
 
@@ -57,22 +57,22 @@ impl SequentialSpec for Cell {
     }
 }
 
-/// What happens at a moment; moments are the positions in a script.
+/// One event of a script. Its position in the script is its time.
 #[derive(Clone, Debug)]
 enum Step {
     Invoke(usize, Call),
     Return(usize, Answer),
 }
 
-/// An operation under way: who, what, and the answer once it took effect.
+/// An operation in flight: its process, its call, and its result once it has taken effect.
 struct Open {
     process: usize,
     call: Call,
     answer: Option<Answer>,
 }
 
-/// Operations that take effect one after the other while others are under way, and answers that sometimes lie.
-/// Some are never answered, whether they took effect or not.
+/// Generates overlapping operations that take effect in sequence, sometimes with a wrong result. Some never get a
+/// reply, whether or not they took effect.
 fn script(random: &mut Random, swaps: bool) -> Vec<Step> {
     let mut cell = Cell::default();
     let (mut steps, mut open) = (Vec::new(), Vec::<Open>::new());
@@ -117,7 +117,7 @@ fn script(random: &mut Random, swaps: bool) -> Vec<Step> {
             continue;
         };
         let Open { process, .. } = open.swap_remove(at);
-        // One that is not answered ends its process.
+        // An operation without a reply ends its process.
         if random.chance(900) {
             let answer = if random.chance(lies) {
                 lie(random, answer, written)
@@ -143,7 +143,7 @@ fn name(value: u64) -> String {
     format!("v{value}")
 }
 
-/// The script as we record it.
+/// Converts the script to a history.
 fn history(steps: &[Step]) -> History {
     let mut records: Vec<Record> = Vec::new();
     for (moment, step) in (1u64..).zip(steps) {
@@ -188,7 +188,7 @@ fn history(steps: &[Step]) -> History {
     History { records }
 }
 
-/// What stateright says of the script, its words made by `call` and `answer`.
+/// Stateright's verdict on the script. `call` and `answer` convert the steps to its types.
 fn stateright<S>(
     register: S,
     steps: &[Step],
@@ -233,7 +233,7 @@ fn agree(seed: u64, swaps: bool, theirs: impl Fn(&[Step]) -> bool) {
 }
 
 #[test]
-fn registers_that_are_read_and_written() {
+fn checker_agrees_with_stateright_on_reads_and_writes() {
     agree(1, false, |steps| {
         let call = |call: &Call| match call {
             Call::Write(value) => RegisterOp::Write(Some(*value)),
@@ -248,7 +248,7 @@ fn registers_that_are_read_and_written() {
 }
 
 #[test]
-fn registers_that_are_compared_and_set() {
+fn checker_agrees_with_stateright_on_compare_and_set() {
     agree(2, true, |steps| {
         stateright(Cell::default(), steps, Call::clone, Answer::clone)
     });

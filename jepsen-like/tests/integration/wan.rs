@@ -1,7 +1,7 @@
 //! Hosts in network namespaces: real TCP through the WAN that the harness emulates.
 //!
-//! Needs root, TUN devices and `ip`; where these are missing, a line says so. Lower bounds of times are exact, upper
-//! bounds are generous: the machine may be busy.
+//! These tests need root, TUN devices and `ip`, and print a line if any is missing. Lower time bounds are exact, and
+//! upper bounds are generous because the machine may be busy.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,12 +15,12 @@ use hansa_jepsen::wan::{self, Host, Wan, WireState};
 
 use crate::say::say;
 
-/// What this program does instead of testing, when it is started on a host.
+/// The environment variable that makes this program play a role on a host instead of running the test.
 const ROLE: &str = "HANSA_WAN_ROLE";
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long silence is watched where nothing may arrive.
+/// How long a test waits to confirm that nothing arrives.
 const SILENCE: Duration = Duration::from_millis(400);
 
 const MS: Duration = Duration::from_millis(1);
@@ -33,11 +33,11 @@ fn layout(regions: usize) -> Layout {
     }
 }
 
-/// One case at a time: a busy machine makes a WAN late.
+/// Runs one test at a time, because a busy machine delays the emulated WAN.
 static ONE: Mutex<()> = Mutex::new(());
 
-/// Runs a case if the machine permits it, on nodes of which each sends with a delay of so many milliseconds. `case`
-/// is the name of the test: the hosts run it again, in a role.
+/// Runs a test if the machine permits it. Each node sends with its delay from `delays`, in milliseconds. `case` is the
+/// name of the test, which the hosts run again in a role.
 fn with_wan<const NODES: usize>(case: &str, delays: [u32; NODES], body: impl FnOnce(&Wan)) {
     if let Some(role) = std::env::var_os(ROLE) {
         return play(role.to_str().unwrap());
@@ -59,14 +59,14 @@ fn exists(namespace: &str) -> bool {
     Path::new("/run/netns").join(namespace).exists()
 }
 
-/// What becomes of a connection to a port where nobody listens.
+/// The error from connecting to a port without a listener.
 fn connect_to_nobody(host: &Host) -> ErrorKind {
     let nobody = SocketAddr::from((host.address, 9));
     let connected = TcpStream::connect_timeout(&nobody, PATIENCE);
     connected.unwrap_err().kind()
 }
 
-/// A program on a host: this one, in a role. It ends with its input.
+/// This program, running on a host in a role. It exits when its input is closed.
 struct Actor {
     child: Child,
     answers: BufReader<std::process::ChildStdout>,
@@ -114,8 +114,8 @@ impl Drop for Actor {
     }
 }
 
-/// Plays a role on a host: `echo` and `sink` serve until their input ends; an address measures round trips there, one
-/// for each line of its input; a number of bytes before it measures how long they take.
+/// Plays a role on a host. `echo` and `sink` serve until their input is closed. An address measures one round trip to
+/// it per input line. A byte count before the address measures the time to send that many bytes.
 fn play(role: &str) {
     let played = match (role, role.split_once(' ')) {
         ("echo", _) => serve(echo),
@@ -142,7 +142,7 @@ fn serve(connection: fn(TcpStream)) -> io::Result<()> {
 fn echo(mut stream: TcpStream) {
     stream.set_nodelay(true).unwrap();
     let mut buffer = vec![0; 64 << 10];
-    // An error ends the connection as its end does.
+    // Treat an error like the end of the stream.
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
         if stream.write_all(&buffer[..length]).is_err() {
             return;
@@ -150,7 +150,7 @@ fn echo(mut stream: TcpStream) {
     }
 }
 
-/// Says when it has everything.
+/// Replies when it has received everything.
 fn sink(mut stream: TcpStream) {
     io::copy(&mut stream, &mut io::sink()).unwrap();
     stream.write_all(b"x").unwrap();
@@ -191,7 +191,7 @@ fn server_on(wan: &Wan, node: NodeIndex, case: &str, role: &str) -> (Actor, Sock
     (actor, SocketAddr::from((wan.host(node).address, port)))
 }
 
-/// A client on a node that is connected to an address; how long that took.
+/// Connects a client on a node to an address, and also returns the time to connect.
 fn client_on(wan: &Wan, node: NodeIndex, case: &str, address: SocketAddr) -> (Actor, Duration) {
     let mut actor = Actor::start(wan.host(node), case, &address.to_string());
     let took = Duration::from_micros(actor.answer().parse().unwrap());
@@ -229,8 +229,8 @@ fn dropped_more(wan: &Wan) {
 }
 
 #[test]
-fn nodes_talk_over_a_path_with_different_delays_there_and_back() {
-    let case = "nodes_talk_over_a_path_with_different_delays_there_and_back";
+fn nodes_communicate_over_a_path_with_asymmetric_delays() {
+    let case = "nodes_communicate_over_a_path_with_asymmetric_delays";
     with_wan(case, [30, 50], |wan| {
         let (_server, address) = server_on(wan, 1, case, "echo");
         let (mut client, connected) = client_on(wan, 0, case, address);
@@ -253,8 +253,8 @@ fn nodes_talk_over_a_path_with_different_delays_there_and_back() {
 }
 
 #[test]
-fn what_is_lost_comes_again_after_the_heal() {
-    let case = "what_is_lost_comes_again_after_the_heal";
+fn lost_packets_are_retransmitted_after_the_heal() {
+    let case = "lost_packets_are_retransmitted_after_the_heal";
     with_wan(case, [1, 1], |wan| {
         let (_server, address) = server_on(wan, 1, case, "echo");
         let (mut client, _) = client_on(wan, 0, case, address);
@@ -308,15 +308,15 @@ fn a_reset_ends_connections_in_use_and_refuses_new_ones() {
 }
 
 #[test]
-fn a_half_open_connection_stays_black_after_the_heal() {
-    let case = "a_half_open_connection_stays_black_after_the_heal";
+fn a_half_open_connection_stays_silent_after_the_heal() {
+    let case = "a_half_open_connection_stays_silent_after_the_heal";
     with_wan(case, [1, 1], |wan| {
         let (_server, address) = server_on(wan, 1, case, "echo");
         let (mut client, _) = client_on(wan, 0, case, address);
         round_trip(&mut client);
         wan.act(0, 1, Wire::HalfOpen).unwrap();
         ask(&mut client);
-        // It is sent, and after the heal sent again, and thrown away both times.
+        // The byte is sent, retransmitted after the heal, and dropped both times.
         dropped_more(wan);
         wan.heal().unwrap();
         dropped_more(wan);
@@ -330,8 +330,8 @@ fn a_half_open_connection_stays_black_after_the_heal() {
 }
 
 #[test]
-fn a_bandwidth_slows_one_direction_down() {
-    let case = "a_bandwidth_slows_one_direction_down";
+fn a_bandwidth_limit_slows_one_direction() {
+    let case = "a_bandwidth_limit_slows_one_direction";
     with_wan(case, [1, 1], |wan| {
         let (_server, address) = server_on(wan, 1, case, "sink");
         let send = || {
@@ -364,17 +364,17 @@ fn a_wan_that_is_dropped_leaves_nothing_behind() {
         drop(second);
         assert!(!exists(&dropped.namespace));
         assert_eq!(connect_to_nobody(first), ErrorKind::ConnectionRefused);
-        // What belongs to somebody who lives is no leftover.
+        // Resources of a running process are not leftovers.
         wan::clean().unwrap();
         assert!(exists(&first.namespace));
     });
 }
 
 #[test]
-fn what_a_dead_harness_left_behind_is_removed_with_its_processes() {
-    let case = "what_a_dead_harness_left_behind_is_removed_with_its_processes";
+fn leftovers_of_a_dead_harness_are_removed_with_its_processes() {
+    let case = "leftovers_of_a_dead_harness_are_removed_with_its_processes";
     with_wan(case, [1], |wan| {
-        // Of a process id that is never given.
+        // Use a process ID that is never assigned.
         let (nobody, us) = (i32::MAX, std::process::id());
         let dead = Host {
             namespace: format!("hansa-wan-{nobody}-7-{us}-0"),
@@ -383,7 +383,7 @@ fn what_a_dead_harness_left_behind_is_removed_with_its_processes() {
         let add = ["netns", "add", &dead.namespace];
         assert!(Command::new("ip").args(add).status().unwrap().success());
         let mut left = dead.command("sleep").arg("600").spawn().unwrap();
-        // Until it is there: `ip` becomes the program.
+        // Wait until `ip` has executed the program.
         let comm = format!("/proc/{}/comm", left.id());
         while std::fs::read_to_string(&comm).is_ok_and(|comm| comm.trim() != "sleep") {
             assert!(left.try_wait().unwrap().is_none(), "it ended by itself");
@@ -398,8 +398,8 @@ fn what_a_dead_harness_left_behind_is_removed_with_its_processes() {
 
 #[test]
 #[ignore = "a measurement, for docs/internals/harness.md: run it by hand and alone"]
-fn how_exact_and_how_fast() {
-    let case = "how_exact_and_how_fast";
+fn wan_accuracy_and_throughput_are_measured() {
+    let case = "wan_accuracy_and_throughput_are_measured";
     with_wan(case, [40, 60], |wan| {
         let (_echo, echo) = server_on(wan, 1, case, "echo");
         let (_sink, sink) = server_on(wan, 1, case, "sink");
@@ -437,7 +437,7 @@ fn how_exact_and_how_fast() {
     });
 }
 
-/// Processor time of this process so far.
+/// The CPU time of this process so far.
 fn processor() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<_> = stat[stat.rfind(')').unwrap()..]

@@ -1,4 +1,4 @@
-//! What the cases are made of.
+//! Fixtures for the disk tests.
 
 pub(crate) mod node;
 
@@ -9,15 +9,15 @@ use tempfile::TempDir;
 
 use crate::say::say;
 
-/// A mounted disk and the directory that all of it is in.
+/// A mounted disk and the temporary directory that contains it.
 pub(crate) struct Bench {
-    // Before the directory: it is unmounted first.
+    // Declared before the directory, so that it is unmounted first.
     pub(crate) disk: Disk,
     pub(crate) home: TempDir,
 }
 
 impl Bench {
-    /// Where it is mounted.
+    /// The mount point.
     pub(crate) fn path(&self) -> &Path {
         self.disk.path()
     }
@@ -27,7 +27,7 @@ impl Bench {
     }
 }
 
-/// A disk, or none and a line that says why.
+/// Mounts a disk, or prints the reason and returns `None`.
 pub(crate) fn bench(case: &str) -> Option<Bench> {
     bench_with(case, Settings::default())
 }

@@ -19,10 +19,10 @@ use crate::support::program;
 
 const ROUNDS: u64 = 5;
 
-/// What a sync of a disk takes, milliseconds: time to be caught in the middle of.
+/// The duration of a disk sync in milliseconds, which is long enough for a power cut to interrupt it.
 const SYNC_MS: u64 = 5;
 
-/// How long a disk is faulty before the power goes.
+/// How long a disk is faulty before the power cut.
 const FAULTY: Duration = Duration::from_millis(200);
 
 /// Acknowledged writes in a round, at least.
@@ -34,14 +34,14 @@ const WRITERS: u64 = 8;
 /// Longest value, bytes.
 const VALUE_MAX: u64 = 256 << 10;
 
-/// How long a node may take to answer after it was started, and a call to be answered, on a busy machine.
+/// The timeout for a node's startup and for a request, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running node. Killed when dropped.
 struct Node {
     process: Child,
     url: String,
-    /// Held until it is gone.
+    /// Reserves the ports until the node is dropped.
     _ports: Ports,
 }
 
@@ -82,7 +82,7 @@ impl Node {
         }
     }
 
-    /// A client, once the node answers. None when it ends instead.
+    /// Returns a client once the node responds, or `None` if the node exits.
     async fn client(&mut self) -> Option<Client> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -117,7 +117,7 @@ fn value(number: u64) -> Vec<u8> {
         0 => 10_000,
         _ => random.between(1, most) as usize,
     };
-    // Cheap noise, other for every key: it is not to hold up the writers.
+    // Cheap pseudorandom bytes that differ by key, so that the writers are not slowed down.
     let mut state = number.wrapping_mul(2) + 1;
     let noise = std::iter::repeat_with(|| {
         state = state
@@ -137,7 +137,7 @@ fn key(number: u64) -> String {
 /// Acknowledged writes, and the level of each.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, Consistency>>>;
 
-/// Puts keys until the node is gone. Key after key, every one new.
+/// Puts new keys one after another until the node is down.
 async fn write(client: Client, first: u64, step: u64, acknowledged: Acknowledged) {
     for number in (first..).step_by(step as usize) {
         let level = match number % 5 {
@@ -154,8 +154,7 @@ async fn write(client: Client, first: u64, step: u64, acknowledged: Acknowledged
     }
 }
 
-/// Kills the node while it is being written to, and takes away what it had not synced.
-/// Returns how many bytes that were.
+/// Kills the node during writes, and discards its unsynced data. Returns the number of bytes discarded.
 async fn round(
     bench: &Bench,
     mut node: Node,
@@ -177,7 +176,7 @@ async fn round(
         assert!(Instant::now() < until, "too few writes are acknowledged");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // Not a wait for anything: the power is to go at a random moment.
+    // This sleep only makes the power cut happen at a random moment.
     let moment = Random::new(round).below(4 * SYNC_MS * 1000);
     tokio::time::sleep(Duration::from_micros(moment)).await;
     if let Some(fault) = accident.fault {
@@ -190,7 +189,7 @@ async fn round(
         }
     }
     if accident.fault.is_some() || accident.written_off.is_some() {
-        // Not a wait for anything either: time to acknowledge what may not be.
+        // This sleep gives the node time to acknowledge a write wrongly.
         tokio::time::sleep(FAULTY).await;
     }
     // On a busy machine, all random moments can fall between two writes. So the last cut waits for unsynced data.
@@ -200,7 +199,7 @@ async fn round(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    // The first as the plan of a run does it; in the others, the power goes in the middle of a sync.
+    // The first round follows the order of a fault plan. In the others, the power cut interrupts a sync.
     if round > 0 {
         bench.disk.power_off();
     }
@@ -215,7 +214,7 @@ async fn round(
     bench.disk.counters().lost
 }
 
-/// Which acknowledged keys are not there.
+/// The acknowledged keys that are missing.
 async fn missing(client: &Client, acknowledged: &Acknowledged) -> Vec<String> {
     let all = acknowledged.lock().unwrap().clone();
     let mut missing = Vec::new();
@@ -233,30 +232,30 @@ async fn missing(client: &Client, acknowledged: &Acknowledged) -> Vec<String> {
     missing
 }
 
-/// What happens to a node that is being written to.
+/// A failure that hits a node during writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Accident {
-    /// What its disk does for a while before.
+    /// The disk fault that precedes the power cut.
     pub(crate) fault: Option<Fault>,
-    /// What is being written to files whose names end so does not reach the disk, and the engine was told when it synced them
-    /// in the background.
+    /// Writes to files with this suffix do not reach the disk, and the engine's background sync has already consumed the
+    /// error.
     pub(crate) written_off: Option<&'static str>,
-    /// What is left of its data.
+    /// The effect on the node's data.
     pub(crate) data: Data,
 }
 
-/// How a node came out of its power cuts.
+/// The state of a node after its power cuts.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// Everything that it had acknowledged is there.
+    /// All acknowledged writes survived.
     Kept,
-    /// These acknowledged keys are not.
+    /// These acknowledged keys are missing.
     Lost(Vec<String>),
-    /// It does not start again; the end of its log.
+    /// The node does not restart. The string is the end of its log.
     Refused(String),
 }
 
-/// Accidents to a node that is being written to, all of one kind. None where there can be no disk.
+/// Repeats one kind of failure on a node during writes. Returns `None` if the disk cannot be mounted.
 pub(crate) fn power_cuts(
     case: &str,
     engine: &str,
@@ -283,7 +282,7 @@ async fn cuts(bench: &Bench, engine: &str, accident: Accident) -> Outcome {
             return Outcome::Lost(missing);
         }
     }
-    // A node whose disk is full stops to write, so the cut finds everything synced.
+    // A node with a full disk stops writing, so everything is synced at the power cut.
     let idle = accident.fault == Some(Fault::Full);
     assert!(idle || gone > 0, "no cut came between a write and its sync");
     let keys = acknowledged.lock().unwrap().len();
@@ -294,8 +293,8 @@ async fn cuts(bench: &Bench, engine: &str, accident: Accident) -> Outcome {
     Outcome::Kept
 }
 
-/// Writes that a node has shown after a sync failed, it was killed and started again, and how many of them a power cut
-/// takes away then. None where there can be no disk.
+/// Makes a sync fail, then kills and restarts the node. Returns the number of writes that the node serves, and how many
+/// of them a power cut then loses. `None` if the disk cannot be mounted.
 pub(crate) fn shown_after_a_failed_sync(case: &str, engine: &str) -> Option<(usize, usize)> {
     let bench = bench_with(case, Settings::default())?;
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -330,7 +329,7 @@ pub(crate) fn shown_after_a_failed_sync(case: &str, engine: &str) -> Option<(usi
     }))
 }
 
-/// The end of what the nodes logged.
+/// The end of the nodes' log.
 fn log_of(home: &Path) -> String {
     let log = fs::read_to_string(home.join("log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-/// The binary of this profile. No package of ours depends on it, so a test of this package alone may find none, or
-/// one that is older than its sources: then it is built.
+/// The binary of this build profile. This package does not depend on it, so it is built here if it is missing or older
+/// than its sources.
 pub(crate) fn program() -> PathBuf {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
     let find = || {
@@ -31,7 +31,7 @@ pub(crate) fn program() -> PathBuf {
     FOUND.get_or_init(find).clone()
 }
 
-/// When a source of the binary was changed last.
+/// The latest modification time of the binary's sources.
 fn newest_source() -> SystemTime {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let parts = [
