@@ -15,7 +15,7 @@ eu-central=127.0.0.1:7102,ap-northeast=127.0.0.1:7103";
 /// The help heading of the options that select a cluster and authenticate to it.
 const CONNECTION: &str = "Connection options";
 
-/// How long to wait; of every command that asks a node or a demo.
+/// The timeout option of every command that calls a node or a demo.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct TimeoutOption {
     /// Timeout for each request, such as 500ms, 5s or 1m; the maximum is 60s
@@ -31,7 +31,7 @@ pub(crate) struct TimeoutOption {
     pub(crate) timeout: Duration,
 }
 
-/// Whom to ask; of every command that asks nodes.
+/// The connection options of every command that calls nodes.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ConnectionOptions {
     /// Client address of a node, optionally preceded by its region. Repeat the option or separate addresses with commas
@@ -64,7 +64,7 @@ pub(crate) struct ConnectionOptions {
     pub(crate) patience: TimeoutOption,
 }
 
-/// A group of commands that ask nodes and print.
+/// Arguments of a group of commands that call nodes and print the result.
 #[derive(Args, Debug)]
 pub(crate) struct ClusterCommandArgs<C: Subcommand> {
     #[command(flatten)]

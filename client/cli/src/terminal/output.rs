@@ -15,7 +15,7 @@ use super::exit::Failure;
 use super::hint::{after_signal, next_step};
 use super::text::{Encoding, to_base64};
 
-/// How to print; of every command that prints an answer.
+/// The output options of every command that prints a result.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct OutputOptions {
     /// Output format [default: a table on a terminal, plain text otherwise]

@@ -36,7 +36,7 @@ pub(crate) enum ChangeLevel {
     Strong,
 }
 
-/// What both commands take.
+/// Options that `hansa watch` and `hansa changes` share.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StreamOptions {
     /// Name of the keyspace
@@ -94,7 +94,7 @@ impl StreamOptions {
     }
 }
 
-/// Of `hansa watch`.
+/// Arguments of `hansa watch`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct WatchArgs {
     /// Do not report values that expire; this saves the node an initial scan of the whole keyspace
@@ -104,7 +104,7 @@ pub(crate) struct WatchArgs {
     pub(crate) following: StreamOptions,
 }
 
-/// Of `hansa changes`.
+/// Arguments of `hansa changes`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ChangesArgs {
     /// Starting position: now, rows (all current rows first), a time ago such as 2h, a Unix time in milliseconds, or a

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Settings of a node: flag over environment over file over default.
+/// Settings of a node. The order of precedence is flag, environment variable, file, default.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct NodeArgs {
     /// Path of the node's settings file; `hansa config init` writes a template

@@ -54,7 +54,7 @@ impl KvOptions {
     }
 }
 
-/// Names a row.
+/// The arguments that identify a row.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KeyArgs {
     /// Name of the keyspace
@@ -90,7 +90,7 @@ pub(crate) enum Switch {
     Off,
 }
 
-/// Of every write: which earlier one it repeats.
+/// The option of every write command that retries an earlier write.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RetryOption {
     /// Retry a write whose outcome was unknown, using the request ID from its error message; the write takes effect
@@ -99,7 +99,7 @@ pub(crate) struct RetryOption {
     pub(crate) request_id: Option<Unfinished>,
 }
 
-/// Where a value comes from.
+/// The source of the value to write.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ValueArgs {
     /// Value to write; `-` reads it from standard input
@@ -406,7 +406,7 @@ Examples:
   hansa kv import articles.csv --keyspace profiles --key sku --cells comma --convert price
   hansa kv import stock.tsv --keyspace stock --key article --amount pieces --cells comma";
 
-/// Changes of rows under one partition key.
+/// Arguments of an atomic write to rows under one partition key.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AtomicArgs {
     /// Name of the keyspace
