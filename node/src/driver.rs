@@ -122,6 +122,7 @@ use hansa_consistency::configuration::{Configuration, Proposal};
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
+use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, OpId, RegionId, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::OPEN_REQUESTS_MAX;
@@ -528,6 +529,11 @@ impl DriverHandle {
     /// The shards that the replica could not recover after a data loss. At least as recent as [`Self::status`].
     pub(crate) fn unrecoverable_shards(&self) -> Vec<ShardId> {
         crate::lock::lock(&self.progress.unrecoverable).clone()
+    }
+
+    /// The time ranges in which this node may have lost writes. At least as recent as [`Self::status`].
+    pub(crate) fn own_gaps(&self) -> Vec<Gap> {
+        crate::lock::lock(&self.progress.gaps).clone()
     }
 
     /// Waits for a status that this handle has not seen yet, or until the driver ends.

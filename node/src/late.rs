@@ -128,18 +128,14 @@ impl LateRowMerger {
     /// Merges the writes that were lost with damaged shards. Their time range is known once the node is readmitted.
     async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
         self.until_writable().await;
-        let status = self.driver.status();
-        let gaps = status
-            .configuration
-            .as_ref()
-            .and_then(|it| it.gaps.get(&status.node));
+        let gaps = self.driver.own_gaps();
         // The operator may have deleted the directory.
         if !aside.join(LATE).exists() {
             return Ok(());
         }
-        let outcome = match gaps {
-            Some(gaps) => self.merge(aside, gaps).await,
-            None => Ok(MergeOutcome::default()),
+        let outcome = match gaps.is_empty() {
+            true => Ok(MergeOutcome::default()),
+            false => self.merge(aside, &gaps).await,
         };
         let store = aside.join("store");
         match outcome {

@@ -62,7 +62,7 @@ pub const PAGE_BYTES_MAX: usize = hansa_consistency::limits::SCAN_BYTES_MAX;
 pub const PAGE_SHARDS_MAX: usize = 256;
 
 /// Longest keyspace, region, node or cluster name, bytes.
-pub const NAME_BYTES_MAX: usize = 64;
+pub const NAME_BYTES_MAX: usize = hansa_backup::selection::NAME_BYTES_MAX;
 
 /// How long after its deadline a request may wait for the core before the node returns `DEADLINE_EXCEEDED` itself. This matters only if
 /// the driver is stuck.
@@ -194,7 +194,7 @@ pub const READS_DEFERRED_MAX: usize = 1024;
 pub const GROUP_EVENTS_MAX: usize = 4096;
 
 /// The approximate size limit of one group's writes, in bytes. The step that crosses the limit is still included.
-pub const GROUP_BYTES_MAX: usize = 16 << 20;
+pub const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The approximate size of the cache of recently read or written rows, in bytes. It holds some tens of thousands of 100-byte rows,
 /// which covers the hot rows of most workloads.

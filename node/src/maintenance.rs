@@ -205,7 +205,13 @@ fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> (bool, Compa
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
     }
     let is_done = !matches!(outcome, Ok(false) | Err(StoreError::Full { .. }));
-    let error = outcome.err().map(|it| it.to_string());
+    let error = outcome.err().map(|error| {
+        match error.condemns() || matches!(error, StoreError::Poisoned { .. }) {
+            true => "a file is damaged or the disk has failed; `hansa check` shows what to do"
+                .to_owned(),
+            false => error.to_string(),
+        }
+    });
     (
         is_done,
         Compacted {

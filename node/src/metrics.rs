@@ -19,7 +19,7 @@ mod operations;
 mod peers;
 mod security;
 mod streams;
-mod verification;
+pub(crate) mod verification;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};

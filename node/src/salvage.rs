@@ -2,8 +2,8 @@
 //!
 //! The store is read without its engine, and no file of it is changed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,7 +18,9 @@ use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::value::State;
+use hansa_consistency::version::Ballot;
 use hansa_proto::v1::{KeyspaceInfo, ShardPage};
+use xxhash_rust::xxh3::xxh3_128;
 
 pub use crate::open::heal::report::LostKeys;
 
@@ -127,6 +129,20 @@ impl Source {
         })
     }
 
+    /// The directories of the stores that the node has set aside, which may have rows that its current store lacks.
+    pub fn other_stores(settings: &ServerSettings) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&settings.node.data_dir)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut found: Vec<PathBuf> = entries
+            .map(|it| it.path())
+            .filter(|it| it.join("store/current").is_dir())
+            .collect();
+        found.sort();
+        found
+    }
+
     /// The ID of the node's cluster.
     pub fn cluster_id(&self) -> &str {
         self.names.cluster_id()
@@ -196,8 +212,17 @@ impl Source {
                 shards_elsewhere += usize::from(!held.contains(&shard));
                 // The only voter's accepted values are chosen, although its rows may not show them yet.
                 let families = [(Family::Data, &held), (Family::Slot, &own)];
+                let mut shown: HashMap<u128, Ballot> = HashMap::new();
                 for (family, _) in families.into_iter().filter(|it| it.1.contains(&shard)) {
-                    while let Some((row, state)) = reader.next(family, shard)? {
+                    while let Some((row, state, ballot)) = reader.next(family, shard)? {
+                        let name = xxh3_128(row.as_bytes());
+                        if family == Family::Slot && shown.get(&name) >= Some(&ballot) {
+                            continue;
+                        }
+                        shown.extend(
+                            (own.contains(&shard) && ballot != Ballot::ZERO)
+                                .then_some((name, ballot)),
+                        );
                         if page.is_full() {
                             pages(
                                 std::mem::replace(&mut page, PageBuilder::new(cluster)).finish(),
@@ -205,7 +230,7 @@ impl Source {
                         }
                         if let Some(parts) = row.parts().filter(|_| !row.is_internal()) {
                             page.put(&parts, &state);
-                            rows += u64::from(family == Family::Data);
+                            rows += 1;
                         }
                     }
                 }
@@ -244,8 +269,12 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// The next row of a shard with its state, or with its accepted value if the family is `Slot`.
-    fn next(&mut self, family: Family, shard: ShardId) -> Result<Option<(Row, State)>, String> {
+    /// The next row of a shard with its state and its newest ballot. The state is the accepted value if the family is `Slot`.
+    fn next(
+        &mut self,
+        family: Family,
+        shard: ShardId,
+    ) -> Result<Option<(Row, State, Ballot)>, String> {
         loop {
             let record = match self.ahead.remove(&family) {
                 Some(record) => Some(record),
@@ -262,18 +291,21 @@ impl Rows<'_> {
                 continue;
             }
             let decoded = match (family, layout::slot_row(&key)) {
-                (Family::Data, _) => Row::from_bytes(key.clone())
-                    .zip(Record::from_record(&value).ok().map(|it| Some(it.state))),
+                (Family::Data, _) => Row::from_bytes(key.clone()).zip(
+                    Record::from_record(&value)
+                        .ok()
+                        .map(|it| (Some(it.state), it.chosen)),
+                ),
                 (_, Some((_, part))) if part != layout::ACCEPTED => continue,
                 (_, slot) => slot.map(|it| it.0).zip(
                     Accepted::from_slot_record(&value)
                         .ok()
-                        .map(|it| it.value.state.clone()),
+                        .map(|it| (it.value.state.clone(), it.ballot)),
                 ),
             };
             match decoded {
-                Some((row, Some(state))) => return Ok(Some((row, state))),
-                Some((_, None)) => {}
+                Some((row, (Some(state), ballot))) => return Ok(Some((row, state, ballot))),
+                Some(_) => {}
                 None => self.records.reject(family, key),
             }
         }

@@ -17,12 +17,13 @@
 //! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
 //! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
-//! A node restarts within its process in three cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
+//! A node restarts within its process in four cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
 //! no exit.
 //!
 //! - It learns that its region was evicted, and starts again with an empty store.
 //! - It has no data and its topology file conflicts with the cluster's configuration.
 //! - It has found damaged tables, which the next startup replaces.
+//! - A write failed while its disk was full, and the disk has room again.
 //!
 //! The services run on their own async runtime. Ending that runtime closes every connection, so a client that keeps a
 //! stream open cannot prevent the shutdown.
@@ -36,7 +37,7 @@ mod rpc;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -59,7 +60,7 @@ use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, P
 use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
-use crate::limits::{DRAIN_WITHIN, STATUS_INTERVAL};
+use crate::limits::{DISK_FULL_RETRY, DRAIN_WITHIN, STATUS_INTERVAL};
 use crate::maintenance::{self, Compactions};
 use crate::metrics::Metrics;
 use crate::open::heal::Healing;
@@ -73,9 +74,10 @@ use crate::settings::{
     HttpSettings, Join, LiveNames, Names, ServerSettings, Settings, SettingsError, StorageSettings,
     TopologySpec,
 };
-use crate::store::Store;
 use crate::store::damage::DamagedTable;
+use crate::store::directory::record_failure;
 use crate::store::keyring::Keyring;
+use crate::store::{Store, StoreError};
 use crate::traces::Traces;
 
 /// How long the driver may take to make everything acknowledged durable.
@@ -294,6 +296,8 @@ enum StopReason {
     Offered(Arc<Configuration>),
     /// It heals these tables.
     Damaged(Vec<DamagedTable>),
+    /// Its store has failed on a full disk, which has room again.
+    SpaceFreed,
     /// This part of the node ended unexpectedly.
     Failed(&'static str),
 }
@@ -307,6 +311,9 @@ impl StopReason {
                 tracing::info!(node, "restarting with an empty store")
             }
             StopReason::Damaged(_) => tracing::warn!(node, "restarting to replace damaged files"),
+            StopReason::SpaceFreed => {
+                tracing::info!(node, "restarting, because the disk has room again")
+            }
             StopReason::Told | StopReason::Failed(_) => {
                 tracing::info!(node, "stopping");
                 supervisor_hears(NotifyState::Stopping);
@@ -412,6 +419,7 @@ async fn serve_store(
             healing = Healing::Approved(tables);
             close(store).await;
         }
+        StopReason::SpaceFreed => close(store).await,
         StopReason::Failed(part) => return Err(ServeError::Ended(part)),
         StopReason::Outdated(eviction) => begin_renewal(settings, store, me, eviction).await?,
         StopReason::Offered(offered) => take_offered(settings, store, offered).await?,
@@ -437,21 +445,40 @@ async fn close(store: Arc<dyn Store>) {
     let _ = tokio::task::spawn_blocking(move || drop(store)).await;
 }
 
+/// Waits until a store that has failed on a full disk has room again. Another program can fill a disk faster than the reserve protects.
+async fn space_freed(store: &dyn Store, dir: &Path) {
+    let mut was_full = false;
+    loop {
+        tokio::time::sleep(DISK_FULL_RETRY).await;
+        match store.is_poisoned().then(|| store.room_for(0)) {
+            Some(Err(StoreError::Full { .. })) => was_full = true,
+            // The full disk may have had no room for the record of the failure.
+            Some(Ok(())) if was_full && record_failure(&dir.join("store")).is_ok() => return,
+            _ => {}
+        }
+    }
+}
+
 /// Waits until the scrub has found damaged tables, and the node may replace them.
 async fn tables_to_heal(
     edge: &Edge,
+    store: &dyn Store,
     mut found: watch::Receiver<Option<Healable>>,
 ) -> Vec<DamagedTable> {
     loop {
         let healable = found.wait_for(Option::is_some).await.map(|it| it.clone());
         let Ok(Some(Healable {
             tables,
-            needs_peers,
+            shards,
+            bytes,
         })) = healable
         else {
             return std::future::pending().await;
         };
-        if !needs_peers || edge.try_to_take_healing_turn().await {
+        if edge
+            .try_to_take_healing_turn(&shards, store.room_for(bytes).is_ok())
+            .await
+        {
             return tables;
         }
     }
@@ -614,7 +641,8 @@ impl NetworkTasks {
             let end = tokio::select! {
                 eviction = self.handle.outdated() => StopReason::Outdated(eviction),
                 Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
-                tables = tables_to_heal(&self.edge, found) => StopReason::Damaged(tables),
+                tables = tables_to_heal(&self.edge, store, found) => StopReason::Damaged(tables),
+                () = space_freed(store, &settings.data_dir) => StopReason::SpaceFreed,
             };
             // The store's files are moved next, so compaction must end first. That can take minutes, during which the node keeps serving.
             maintenance.stop().await;

@@ -131,7 +131,9 @@ impl Replica {
             Requester::Recovery => {}
             Requester::Client(op) => {
                 self.clients.remove(&op);
-                self.mark_losses(turn, &job, &mut result);
+                if self.mark_losses(&job, &mut result) {
+                    turn.note(Note::SessionLost);
+                }
                 self.name_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;

@@ -22,6 +22,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use hansa_consistency::event::Event;
+use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::message::Envelope;
 use hansa_consistency::port::{Family, Write};
@@ -56,6 +57,8 @@ pub(super) struct GroupProgress {
     pub(super) broken: AtomicBool,
     /// The replica's unrecoverable shards, updated just before each status.
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
+    /// The time ranges in which the replica may have lost writes, updated at the same time.
+    pub(super) gaps: Mutex<Vec<Gap>>,
     /// The failure of the newest life that failed.
     failure: Mutex<Option<Failure>>,
 }

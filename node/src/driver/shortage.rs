@@ -6,7 +6,8 @@
 //! | Below three quarters of it | Also messages from peers that bring data |
 //! | Below half of it | Every write (see *Disk failures* in `driver.rs`) |
 //!
-//! The node therefore keeps voting, and can still delete rows and purge keyspaces.
+//! Its own writes stop first, so a node normally stays in the first row. It then keeps voting, and can delete rows. It can purge
+//! keyspaces in the second row too.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::message::Message;

@@ -607,6 +607,7 @@ impl Turns {
         if let Some(replica) = &self.replica {
             let unrecoverable = replica.unrecoverable_shards();
             *crate::lock::lock(&self.shared.progress.unrecoverable) = unrecoverable;
+            *crate::lock::lock(&self.shared.progress.gaps) = replica.own_gaps();
             let mut status = replica.status(at);
             status.open_requests += self.prefetch.waiting_requests();
             self.status.send_replace(Arc::new(status));

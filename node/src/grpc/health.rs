@@ -23,6 +23,7 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 
+use crate::driver::Condition;
 use crate::limits::HEALTH_INTERVAL;
 use crate::service::Edge;
 use crate::service::admin::health::NotServing;
@@ -49,7 +50,8 @@ impl Reporter {
         loop {
             ticks.tick().await;
             let answers = edge.disk_answers();
-            if answered && !answers {
+            // A node whose disk is full or has failed makes no syncs.
+            if answered && !answers && edge.driver.condition() == Condition::Serving {
                 let silent = edge.metrics.disk_silent_for();
                 tracing::error!(
                     ?silent,

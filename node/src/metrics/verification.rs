@@ -1,9 +1,12 @@
 //! Metrics for the two background checks of stored data: the scrub and repair.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
+use hansa_consistency::key::ShardId;
 use hansa_consistency::replica::RepairProgress;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -11,6 +14,20 @@ use prometheus_client::registry::Registry;
 
 use super::put;
 use crate::lock::lock;
+
+/// The shortest time for which the result of a check of the files counts as recent.
+const VERDICT_RECENT_MIN: Duration = Duration::from_secs(8);
+
+/// The result also counts as recent for this many times as long as the check took, so that checks take little of the disk's time.
+const VERDICT_RECENT_FACTOR: u32 = 20;
+
+/// The result of a check of all tables.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Verdict {
+    /// The shards that have lost rows.
+    pub(crate) damaged_rows: BTreeSet<ShardId>,
+    pub(crate) has_other_damage: bool,
+}
 
 /// [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
@@ -21,6 +38,10 @@ pub(crate) struct VerificationMetrics {
     store_damaged: Gauge,
     /// The description of that damage, for the node's status.
     damage: Mutex<Option<String>>,
+    /// The last result of a check at full speed, when it ended, and for how long it counts as recent.
+    verdict: Mutex<Option<(Verdict, Instant, Duration)>>,
+    /// Whether a peer waits for such a check.
+    pub(crate) is_check_wanted: AtomicBool,
     store_healed: Gauge,
     /// Describes the damaged files that the node has replaced, for its status.
     healed: Mutex<String>,
@@ -54,13 +75,43 @@ impl VerificationMetrics {
         lock(&self.damage).clone()
     }
 
-    /// Sets the directories that keep the files that the node has replaced, oldest first.
+    /// Records the result of a check that `took` this long.
+    pub(crate) fn set_verdict(&self, verdict: Verdict, took: Duration) {
+        *lock(&self.verdict) = Some((
+            verdict,
+            Instant::now(),
+            VERDICT_RECENT_MIN + took * VERDICT_RECENT_FACTOR,
+        ));
+        self.is_check_wanted.store(false, Ordering::Relaxed);
+    }
+
+    /// The last result, if it is recent. Requests another check early enough that a caller who keeps asking always gets a result.
+    pub(crate) fn recent_verdict(&self) -> Option<Verdict> {
+        let last = lock(&self.verdict);
+        if last
+            .as_ref()
+            .is_none_or(|(_, at, time)| at.elapsed() > *time / 2)
+        {
+            self.is_check_wanted.store(true, Ordering::Relaxed);
+        }
+        last.clone()
+            .filter(|(_, at, time)| at.elapsed() < *time)
+            .map(|it| it.0)
+    }
+
+    /// Sets the directories that keep the files that the node has replaced, oldest first. Reads the disk.
     pub(crate) fn set_healed(&self, directories: &[PathBuf]) {
         self.store_healed.set(directories.len() as i64);
-        *lock(&self.healed) = directories.last().map_or_else(String::new, |newest| {
-            let newest = newest.display();
-            format!("see {newest}/report and check the disk; delete that directory when the node votes again")
+        let advice = directories.last().map(|newest| {
+            let next = match newest.join("store").exists() {
+                true => {
+                    "keep that directory, because it still holds rows that may exist nowhere else"
+                }
+                false => "then delete that directory",
+            };
+            format!("see {}/report and check the disk; {next}", newest.display())
         });
+        *lock(&self.healed) = advice.unwrap_or_default();
     }
 
     /// Advises the operator about those files. Empty if there are none.

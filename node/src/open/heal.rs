@@ -217,7 +217,9 @@ fn keep_rows(
         .try_for_each(|(family, shard)| {
             let copy =
                 |key, value: Option<Bytes>| value.is_some().then_some(Write { family, key, value });
-            transfer(store, family, shard, copy, &|batch| kept.apply(batch))
+            transfer(store, family, shard, copy, &|batch| {
+                kept.apply_in_reserve(batch)
+            })
         });
     kept.sync().and(copied)
 }

@@ -427,7 +427,9 @@ impl Peer for PeerService {
             ));
         };
         let report = self.edge.report(Who::Node(peer)).await;
-        Ok(Response::new(report.map_err(|it| self.edge.refusal(it))?))
+        let mut report = report.map_err(|it| self.edge.refusal(it))?;
+        report.files = caller.check_files.then(|| self.edge.file_check());
+        Ok(Response::new(report))
     }
 
     async fn link(

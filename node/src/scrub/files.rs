@@ -1,14 +1,20 @@
 //! The scrub's check of the engine's files.
 //!
 //! The check runs slowly at the start of each pass. It runs at full speed after a read or a compaction has failed, because the node may
-//! be unable to serve until it has healed.
+//! be unable to serve until it has healed, and when a peer that wants to heal depends on this node's files.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use hansa_consistency::key::ShardId;
+use hansa_consistency::port::Family;
+
 use super::{PAUSE_PER_READ, WATCH_INTERVAL, Worker, pause_after};
-use crate::open::heal::remedy::{Remedy, keyspaces_of, own_shards};
+use crate::metrics::verification::Verdict;
+use crate::open::heal::remedy::{Cure, Remedy, all_shards, keyspaces_of, own_shards};
 use crate::open::heal::report;
 use crate::store::damage::{self, DamagedTable};
 
@@ -19,8 +25,10 @@ const PERIOD_DIVISOR: u32 = 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Healable {
     pub(crate) tables: Vec<DamagedTable>,
-    /// Whether the node then has to recover shards from its peers.
-    pub(crate) needs_peers: bool,
+    /// The shards that the node then has to copy from its peers.
+    pub(crate) shards: BTreeSet<ShardId>,
+    /// About how much disk space the healing takes, in bytes.
+    pub(crate) bytes: u64,
 }
 
 pub(super) struct FileChecks {
@@ -45,6 +53,20 @@ impl FileChecks {
             has_healed: false,
         }
     }
+}
+
+fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
+    let mut verdict = Verdict::default();
+    for table in tables {
+        // A node that has lost no record is about to restart.
+        verdict.has_other_damage |=
+            table.lost.is_empty() || table.lost.iter().any(|it| it.family != Some(Family::Data));
+        let has_lost_rows = |shard: &&ShardId| table.lost.iter().any(|it| it.overlaps(**shard));
+        verdict
+            .damaged_rows
+            .extend(shards.iter().filter(has_lost_rows));
+    }
+    verdict
 }
 
 impl Worker {
@@ -72,6 +94,12 @@ impl Worker {
             files.is_due |= store.take_suspicion() || (is_poisoned && !files.was_poisoned);
             files.was_poisoned = is_poisoned;
         }
+        files.is_due |= self
+            .parts
+            .metrics
+            .verification
+            .is_check_wanted
+            .load(Ordering::Relaxed);
         files.is_due
     }
 
@@ -104,24 +132,39 @@ impl Worker {
                 false => ControlFlow::Continue(()),
             }
         };
-        match damage::find(engine, &path, &mut pace) {
+        let verdict = match damage::find(engine, &path, &mut pace) {
             Ok(None) if is_stopped => return ControlFlow::Break(()),
             Ok(None) => return self.check_files(false),
-            Ok(Some(tables)) => self.report_tables(tables),
-            Err(error) if error.condemns() => {
-                self.files.has_damage = true;
-                self.report_unhealable(&error.to_string());
+            Ok(Some(tables)) => {
+                let verdict = verdict_on(&tables, &all_shards(&self.parts.names.get()));
+                self.report_tables(tables, total_bytes);
+                verdict
             }
-            Err(error) => tracing::warn!(%error, "the scrub cannot read the store's files"),
-        }
+            Err(error) => {
+                if error.condemns() {
+                    self.files.has_damage = true;
+                    self.report_unhealable(&error.to_string());
+                } else {
+                    tracing::warn!(%error, "the scrub cannot read the store's files");
+                }
+                Verdict {
+                    has_other_damage: true,
+                    ..Verdict::default()
+                }
+            }
+        };
         if !is_paced {
+            self.parts
+                .metrics
+                .verification
+                .set_verdict(verdict, began.elapsed());
             self.files.rests_until =
                 Instant::now() + WATCH_INTERVAL.max(began.elapsed() * PAUSE_PER_READ);
         }
         ControlFlow::Continue(())
     }
 
-    fn report_tables(&mut self, tables: Vec<DamagedTable>) {
+    fn report_tables(&mut self, tables: Vec<DamagedTable>, table_bytes: u64) {
         let had_damage = std::mem::replace(&mut self.files.has_damage, !tables.is_empty());
         if tables.is_empty() {
             // A compaction may have dropped the table.
@@ -139,12 +182,30 @@ impl Worker {
             true => self.report_unhealable(&what),
             false => self.report(&what, remedy.advice()),
         }
-        let needs_peers = remedy.needs_peers();
+        let held = all_shards(&names).into_iter().filter(|it| {
+            names
+                .topology()
+                .replicas(*it)
+                .values()
+                .flatten()
+                .any(|it| *it == self.parts.node)
+        });
+        let held: BTreeSet<ShardId> = held.collect();
+        // A store that is moved aside needs no copy, but its replacement needs the same space.
+        let shards = match remedy.cure {
+            Some(Cure::Discard(discard)) => discard.shards,
+            _ => held.clone(),
+        };
+        let files = tables.iter().filter_map(|it| it.path.metadata().ok());
+        let copies =
+            table_bytes / held.len().max(1) as u64 * shards.intersection(&held).count() as u64;
+        let bytes = files.map(|it| it.len()).sum::<u64>() + copies;
         self.parts
             .healable
             .send_replace(is_automatic.then_some(Healable {
                 tables,
-                needs_peers,
+                shards,
+                bytes,
             }));
     }
 

@@ -146,7 +146,6 @@ impl Edge {
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),
             healed: self.metrics.verification.healed(),
-            healing: self.admin.healing.get().is_announced,
             disk_trouble: match disk {
                 Condition::Serving if answers => String::new(),
                 Condition::Serving => "the disk is not responding".to_owned(),
@@ -181,10 +180,10 @@ impl Edge {
 
     /// Describes the damage that the scrub or the core has found.
     fn damage(&self, status: &replica::Status) -> String {
-        let awaited = self.admin.healing.get().awaited;
+        let awaited = self.admin.healing.awaited();
         match self.metrics.verification.damage() {
             Some(damage) if !awaited.is_empty() => {
-                format!("{damage} (waiting for {})", awaited.join(", "))
+                format!("{damage} (waiting for {})", awaited.join(" and "))
             }
             damage => damage.or_else(|| status.damage.clone()).unwrap_or_default(),
         }

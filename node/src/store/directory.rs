@@ -74,7 +74,7 @@ impl Directory {
     /// processes, so a restarted node would trust that data until the next power loss. The marker need not be durable, because a
     /// power loss also clears the page cache.
     pub(super) fn note_failure(&self) {
-        if let Err(error) = File::create(self.dir.join(FAILED)) {
+        if let Err(error) = record_failure(&self.dir) {
             tracing::warn!(%error, "cannot record the disk failure in the data directory; reboot the machine before you \
                 restart this node, because the page cache may hold data that never reached the disk");
         }
@@ -105,6 +105,11 @@ impl Directory {
 /// The engine's files of the store in `dir`.
 pub(super) fn db_of(dir: &Path) -> PathBuf {
     dir.join("current").join("db")
+}
+
+/// Makes the next open of the store in `dir` rewrite the files that a failed write may have left incomplete.
+pub(crate) fn record_failure(dir: &Path) -> io::Result<()> {
+    File::create(dir.join(FAILED)).map(drop)
 }
 
 /// Whether a write or sync of the store in `dir` has failed since the store was last opened.

@@ -27,7 +27,9 @@ pub enum StoreError {
     Damaged(#[from] Damaged),
     /// An earlier sync or batch failed, so the store's files may lack applied batches. Writes are rejected until the store is
     /// reopened. Reads continue.
-    #[error("the store rejects writes until it is reopened, because of an earlier error: {cause}")]
+    #[error(
+        "the store rejects writes until the node restarts, because of an earlier error: {cause}"
+    )]
     Poisoned {
         /// The first failure.
         cause: String,

@@ -127,7 +127,7 @@ fn decrypt(keys: Option<&Keyring>, place: &[u8], stored: &[u8]) -> Result<Bytes,
     payload.map(Bytes::from).ok_or_else(|| {
         StoreError::no_key(format!(
             "cannot decrypt a record with data key {id:08x} from key provider {}; restore the `keys` file that belongs to \
-             this store, or start the node with an empty data directory so that it copies its data from its peers",
+             this store. Only if other nodes have all of this node's data can you start it with an empty data directory instead",
             keys.provider()
         ))
     })

@@ -3332,9 +3332,6 @@ pub struct StatusReply {
     /// Advice for the operator if the node has replaced damaged files and still keeps them. Otherwise empty.
     #[prost(string, tag = "41")]
     pub healed: ::prost::alloc::string::String,
-    /// Whether the node is about to restart in order to give up damaged shards.
-    #[prost(bool, tag = "42")]
-    pub healing: bool,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5938,6 +5935,25 @@ pub struct NodeReport {
     /// The node's progress, while the cluster is rebalancing.
     #[prost(message, optional, tag = "7")]
     pub moving: ::core::option::Option<TopologyMove>,
+    /// The state of the node's files. Only peers that request it receive it.
+    #[prost(message, optional, tag = "8")]
+    pub files: ::core::option::Option<FileCheck>,
+}
+/// The state of a node's files, for a peer that wants to give up damaged shards and recover them from this node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileCheck {
+    /// Whether the node has recently verified all its tables. Otherwise it is doing so now.
+    #[prost(bool, tag = "1")]
+    pub verified: bool,
+    /// Whether the node is about to give up damaged shards itself.
+    #[prost(bool, tag = "2")]
+    pub healing: bool,
+    /// Whether anything other than rows is damaged. The node would stop voting if it read such a record.
+    #[prost(bool, tag = "3")]
+    pub votes_at_risk: bool,
+    /// The shards that have damaged rows, each as the keyspace number times 65536 plus the shard's index.
+    #[prost(uint32, repeated, tag = "4")]
+    pub damaged_shards: ::prost::alloc::vec::Vec<u32>,
 }
 /// A node's use of disk space and memory. An optional field is absent if the operating system does not report it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6433,6 +6449,10 @@ pub struct PeerReportRequest {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// Whether the caller wants to give up damaged shards. The receiver then verifies its own files, and includes
+    /// the result in its reports.
+    #[prost(bool, tag = "3")]
+    pub check_files: bool,
 }
 /// A client's change stream request, limited to some of its shards.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -276,9 +276,7 @@ fn of_other(error: &Error, doing: &str, hansa: &str, after: &str) -> String {
         (_, ErrorKind::Denied) => "ask an administrator for permission to do this".to_owned(),
         (_, ErrorKind::Overloaded | ErrorKind::Unavailable) => format!("retry{after}"),
         (_, ErrorKind::Corrupt) => {
-            format!(
-                "stop the node and check its disk, then see --rebuild in `{hansa} serve --help`"
-            )
+            format!("run `{hansa} check`, which says whether the node heals itself or what to do")
         }
         _ => "report this error as a bug".to_owned(),
     }

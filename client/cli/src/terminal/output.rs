@@ -294,7 +294,10 @@ pub(crate) fn put_found(object: &mut Map<String, Json>, row: &Found, fence: Opti
     put_expiry(object, row.expires_at);
     object.insert("etag".to_owned(), row.etag.to_string().into());
     if let Some(fence) = fence {
-        object.insert("fence".to_owned(), fence.into());
+        object.insert(
+            "fence".to_owned(),
+            i64::try_from(fence).map_or_else(|_| fence.to_string().into(), whole),
+        );
     }
 }
 

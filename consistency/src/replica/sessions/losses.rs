@@ -14,7 +14,6 @@
 //! (`membership/rejoin/lost/gaps.rs`).
 
 use crate::clock::Hlc;
-use crate::effect::Note;
 use crate::gap::Gap;
 use crate::mutants::Mutant;
 use crate::request::{Reason, Refusal, Reply, Request};
@@ -22,7 +21,6 @@ use crate::session::Context;
 
 use crate::replica::Replica;
 use crate::replica::pending::Job;
-use crate::replica::step::Turn;
 
 const LOST: &str = "a region lost its disk and its most recently acknowledged writes, which this session may have seen; \
                     read any data that you depend on again. This error is reported once, and the session remains \
@@ -61,17 +59,14 @@ impl Replica {
     }
 
     /// Sets the loss mark of a reply to a client. A read fails instead if its session has an unreported loss. A write may have been
-    /// applied, so it keeps its outcome and the old mark, and the session's next request fails.
-    pub(crate) fn mark_losses(
-        &self,
-        turn: &mut Turn<'_>,
-        job: &Job,
-        result: &mut Result<Reply, Refusal>,
-    ) {
+    /// applied, so it keeps its outcome and the old mark, and the session's next request fails. Returns whether a read failed.
+    pub(crate) fn mark_losses(&self, job: &Job, result: &mut Result<Reply, Refusal>) -> bool {
         if !self.writes_format_4() && job.loss_mark.is_none() {
-            return;
+            return false;
         }
-        let is_reported = matches!(result, Err(it) if it.reason == Reason::SessionLost);
+        let is_session_lost =
+            |it: &Result<Reply, Refusal>| matches!(it, Err(it) if it.reason == Reason::SessionLost);
+        let is_reported = is_session_lost(result);
         let mut mark = self.newest_gap_end().max(job.loss_mark.unwrap_or_default());
         if let Some(refusal) = self.unreported_loss(job)
             && !self.rules.broken(Mutant::LossMarkRaisedInFlight)
@@ -79,7 +74,6 @@ impl Replica {
             if is_reported {
                 context_of(result).join(&refusal.context);
             } else if result.is_ok() && job.request.command.is_read() {
-                turn.note(Note::SessionLost);
                 *result = Err(refusal);
             } else {
                 mark = job.loss_mark.unwrap_or(Hlc::ZERO);
@@ -89,6 +83,7 @@ impl Replica {
         if !context.is_empty() {
             context.set_loss_mark(Some(mark));
         }
+        !is_reported && is_session_lost(result)
     }
 
     /// Moves a reply's context past the gaps, unless the session itself may have seen a lost write. A row can depend on such a write.

@@ -77,6 +77,15 @@ impl Remedy {
         for range in tables.iter().flat_map(|it| &it.lost) {
             let family = match range.family {
                 Some(Family::Ledger) => continue,
+                // The keys of the metadata are ASCII. The store's own keys follow them, and their loss is harmless.
+                Some(Family::Meta)
+                    if range
+                        .from
+                        .as_ref()
+                        .is_some_and(|it| it.starts_with(&[0xff])) =>
+                {
+                    continue;
+                }
                 Some(Family::Meta) | None => {
                     return Remedy {
                         cure: own.is_empty().then_some(Cure::Rebuild),
@@ -115,11 +124,6 @@ impl Remedy {
         self.cure.is_some() && self.only_copy.is_empty()
     }
 
-    /// Whether the node stops voting until it has recovered from its peers.
-    pub(crate) fn needs_peers(&self) -> bool {
-        !matches!(&self.cure, Some(Cure::Discard(discard)) if discard.shards.is_empty())
-    }
-
     /// Describes the damage. The text contains no key.
     pub(crate) fn describe(&self, tables: &[DamagedTable], names: &Names) -> String {
         let Some(first) = tables.first() else {
@@ -155,7 +159,9 @@ impl Remedy {
     /// What the operator of a running node has to do.
     pub(crate) fn advice(&self) -> &'static str {
         match (self.is_automatic(), self.cure.is_some()) {
-            (true, _) => "the node heals itself by restarting, as soon as its peers are healthy",
+            (true, _) => {
+                "the node heals itself by restarting, as soon as its peers are healthy and its disk has room"
+            }
             (false, true) => {
                 "stop the node, and save its readable rows with `hansa salvage`; then start it once with `hansa serve --rebuild`, \
                  which keeps those rows and gives up the unreadable ones"

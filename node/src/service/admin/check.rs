@@ -87,19 +87,15 @@ impl Edge {
             status
                 .peers
                 .iter()
-                .map(|peer| self.peer_report(peer, peer.reachable)),
+                .map(|peer| self.peer_report(peer, false)),
         );
         let reports = calls.await;
         *latest = Some((Instant::now(), reports.clone()));
         reports
     }
 
-    /// Requests a peer's report, if `may_be_reachable`.
-    pub(super) async fn peer_report(
-        &self,
-        peer: &PeerStatus,
-        may_be_reachable: bool,
-    ) -> v1::NodeReport {
+    /// Requests a peer's report. With `check_files`, the report includes the state of the peer's files.
+    pub(super) async fn peer_report(&self, peer: &PeerStatus, check_files: bool) -> v1::NodeReport {
         let names = self.names();
         let without_report = |error: &str| v1::NodeReport {
             node: names.node_name(peer.node).to_owned(),
@@ -108,13 +104,15 @@ impl Edge {
             ..v1::NodeReport::default()
         };
         let channel = self.neighbours().get(peer.node);
-        let Some(channel) = channel.filter(|_| may_be_reachable) else {
+        // A node that wants to heal may have stopped its heartbeats, and then does not know which peers are reachable.
+        let Some(channel) = channel.filter(|_| peer.reachable || check_files) else {
             return without_report(UNREACHABLE);
         };
         let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request = v1::PeerReportRequest {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),
+            check_files,
         };
         match timeout(REPORT_WITHIN, client.report(request)).await {
             Ok(Ok(report)) => report.into_inner(),

@@ -1,16 +1,22 @@
 //! Decides when a running node may give up damaged shards.
 //!
-//! The node then recovers as after a data loss. It cannot vote until every other replica has responded, and if too many replicas do
-//! this at once, none can recover. The node therefore waits until all peers that share a shard with it are voting.
+//! The node then recovers as after a data loss. It cannot vote until every other replica has responded, and if too many replicas lose
+//! their votes at once, none can recover. It therefore makes its peers verify their files, and waits until all of this holds:
 //!
-//! Two damaged nodes exclude each other. Each announces its intent in its status before it queries its peers, and withdraws for a
+//! - Every peer that shares a shard with it votes, and has no damage except in rows.
+//! - Each shard that it gives up is intact on one of these peers.
+//! - Its disk has room for the copies that healing makes.
+//!
+//! Two damaged nodes exclude each other. Each announces its intent in its report before it queries its peers, and withdraws for a
 //! random time if a peer has announced the same. At least one of two concurrent nodes sees the other's intent.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use hansa_consistency::key::{NodeId, ShardId};
+use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
 use crate::lock::lock;
@@ -20,25 +26,25 @@ use crate::settings::Names;
 /// The mean time between two attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// The progress of the wait, as the node's status shows it.
+/// The progress of the wait.
 #[derive(Default)]
 pub(super) struct HealingTurn(Mutex<Turn>);
 
-#[derive(Clone, Default)]
-pub(super) struct Turn {
-    pub(super) is_announced: bool,
-    /// The names of the peers that were not ready at the last attempt.
-    pub(super) awaited: Vec<String>,
+#[derive(Default)]
+struct Turn {
+    is_announced: bool,
+    /// Describes what prevented the last attempt.
+    awaited: Vec<String>,
 }
 
 impl HealingTurn {
-    pub(super) fn get(&self) -> Turn {
-        lock(&self.0).clone()
+    pub(super) fn awaited(&self) -> Vec<String> {
+        lock(&self.0).awaited.clone()
     }
 }
 
-fn is_ready(status: &v1::StatusReply) -> bool {
-    status.standing() == v1::Standing::Voting && status.disk_trouble.is_empty() && !status.healing
+fn number(shard: ShardId) -> u32 {
+    u32::from_be_bytes(shard.prefix())
 }
 
 /// Whether a node would need a peer in order to recover. During rebalancing, it may need any peer.
@@ -53,23 +59,80 @@ fn needs(names: &Names, node: NodeId, peer: NodeId) -> bool {
     names.under_way().is_some() || topology.shards().any(is_shared)
 }
 
+/// Describes the peers that prevent a node from giving up these shards. A peer of an older version does not report its files.
+fn obstacles(
+    topology: &Topology,
+    shards: &BTreeSet<ShardId>,
+    reports: &BTreeMap<NodeId, v1::NodeReport>,
+) -> Vec<String> {
+    let lacks_needed_rows = |node: &NodeId| {
+        let lacks = |node: NodeId, shard: &ShardId| {
+            let files = reports.get(&node).map(|it| it.files.as_ref());
+            files.is_none_or(|it| it.is_some_and(|it| it.damaged_shards.contains(&number(*shard))))
+        };
+        let has_no_source = |shard: &ShardId| {
+            let voters = topology.voters(*shard);
+            voters.contains(*node) && voters.nodes().all(|it| lacks(it, shard))
+        };
+        shards.iter().any(has_no_source)
+    };
+    let obstacle = |(node, report): (&NodeId, &v1::NodeReport)| {
+        let votes = |it: &v1::StatusReply| {
+            it.standing() == v1::Standing::Voting && it.disk_trouble.is_empty()
+        };
+        let why = match &report.files {
+            _ if !report.status.as_ref().is_some_and(votes) => "",
+            Some(files) if files.votes_at_risk || lacks_needed_rows(node) => {
+                ", which is damaged too"
+            }
+            Some(files) if files.healing || !files.verified => "",
+            _ => return None,
+        };
+        Some(format!("{}{why}", report.node))
+    };
+    reports.iter().filter_map(obstacle).collect()
+}
+
 impl Edge {
-    /// Returns whether this node may give up shards now. If so, it must restart, because its peers wait for it. If not, the call
-    /// returns when it is time for another attempt.
-    pub(crate) async fn try_to_take_healing_turn(&self) -> bool {
-        lock(&self.admin.healing.0).is_announced = true;
-        let (names, status) = (self.names(), self.driver.status());
-        let needed = status
-            .peers
-            .iter()
-            .filter(|it| !it.evicted && needs(&names, self.node, it.node));
-        // A node whose disk has failed has stopped its heartbeats, so it does not know which peers are reachable.
-        let calls: Vec<_> = needed.map(|it| self.peer_report(it, true)).collect();
-        let reports = join_all(calls).await.into_iter();
-        let awaited: Vec<String> = reports
-            .filter(|it| !it.status.as_ref().is_some_and(is_ready))
-            .map(|it| it.node)
-            .collect();
+    /// The state of this node's files for a peer. Makes the scrub verify them unless it has recently done so.
+    pub(crate) fn file_check(&self) -> v1::FileCheck {
+        let verdict = self.metrics.verification.recent_verdict();
+        let damaged = verdict.iter().flat_map(|it| &it.damaged_rows);
+        v1::FileCheck {
+            verified: verdict.is_some(),
+            healing: lock(&self.admin.healing.0).is_announced,
+            votes_at_risk: verdict.as_ref().is_some_and(|it| it.has_other_damage),
+            damaged_shards: damaged.copied().map(number).collect(),
+        }
+    }
+
+    /// Returns whether this node may heal now, giving up these shards. If so, it must restart, because its peers wait for it. If not,
+    /// the call returns when it is time for another attempt.
+    pub(crate) async fn try_to_take_healing_turn(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        has_room: bool,
+    ) -> bool {
+        let awaited = match (has_room, shards.is_empty()) {
+            (false, _) => vec!["free disk space".to_owned()],
+            (true, true) => Vec::new(),
+            (true, false) => {
+                lock(&self.admin.healing.0).is_announced = true;
+                let (names, status) = (self.names(), self.driver.status());
+                let needed = status
+                    .peers
+                    .iter()
+                    .filter(|it| !it.evicted && needs(&names, self.node, it.node));
+                let (nodes, calls): (Vec<_>, Vec<_>) = needed
+                    .map(|it| (it.node, self.peer_report(it, true)))
+                    .unzip();
+                obstacles(
+                    names.topology(),
+                    shards,
+                    &nodes.into_iter().zip(join_all(calls).await).collect(),
+                )
+            }
+        };
         let is_announced = awaited.is_empty();
         *lock(&self.admin.healing.0) = Turn {
             is_announced,

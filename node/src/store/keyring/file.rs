@@ -110,8 +110,8 @@ pub(super) fn read(
     let text = String::from_utf8_lossy(&bytes);
     let refused = |why: String| {
         StoreError::no_key(format!(
-            "cannot open the data key file {}: {why}. If the key that protects this file is lost, start the node with an \
-             empty data directory; the node then copies its data from its peers",
+            "cannot open the data key file {}: {why}. Check the `keys` setting. Only if the key that protects this file is \
+             lost, and other nodes have all of this node's data, start the node with an empty data directory",
             path.display()
         ))
     };

@@ -111,7 +111,7 @@ async fn a_node_heals_when_its_peers_are_up_and_keeps_the_writes_that_only_it_ha
     cluster.restart(0).await;
     let mut client = cluster.client(0).await;
     let waiting = until(&mut client, |it| {
-        it.damage.contains("waiting for node-1, node-2")
+        it.damage.contains("waiting for node-1 and node-2")
     })
     .await;
     assert_ne!(waiting.standing(), Standing::Lost);
@@ -150,6 +150,69 @@ async fn nodes_that_are_damaged_at_the_same_time_heal_one_after_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_gives_up_a_shard_that_it_could_not_recover() {
+    // The same shard is damaged everywhere, or two nodes have damaged logs.
+    for (nodes, tree) in [(3, 2), (2, 4)] {
+        let mut cluster = filled(3).await;
+        for node in 0..nodes {
+            damage(&mut cluster, node, &[tree], 7).await;
+        }
+        for node in 0..nodes {
+            cluster.restart(node).await;
+        }
+        for node in 0..nodes {
+            let status = until(&mut cluster.client(node).await, |it| {
+                it.damage.contains("damaged too")
+            })
+            .await;
+            assert_eq!(status.healed, "");
+        }
+        cluster
+            .client(0)
+            .await
+            .put_when_there_is_a_quorum("after", "1")
+            .await;
+        cluster.stop_all().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unshipped_writes_survive_healing_in_a_cluster_without_a_configuration() {
+    // Nodes that write format 1 never agree on a configuration.
+    let mut cluster = Cluster::start_with(3, Engine::Fjall, |all| {
+        all.iter_mut().for_each(|it| it.format_max = Some(1))
+    });
+    cluster
+        .client(1)
+        .await
+        .put_when_there_is_a_quorum("first", "1")
+        .await;
+    let mut client = cluster.client(0).await;
+    until(&mut client, |it| it.standing() == Standing::Voting).await;
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    for row in 0..ROWS {
+        client
+            .put(&format!("row-{row}"), &value(row), Level::Eventual)
+            .await
+            .unwrap();
+    }
+    client.compact().await;
+    damage(&mut cluster, 0, &[4], 7).await;
+    for node in 0..3 {
+        cluster.restart(node).await;
+    }
+    until(&mut cluster.client(0).await, has_healed).await;
+    let mut other = cluster.client(2).await;
+    for row in 0..ROWS {
+        other
+            .wait_for_value(&format!("row-{row}"), &value(row))
+            .await;
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows() {
     let mut cluster = filled(1).await;
     let mut client = cluster.client(0).await;
@@ -181,8 +244,11 @@ async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows
     });
     let found = found.unwrap();
     drop(source);
-    assert_eq!((found.rows as usize, &found.problems[..]), (ROWS, &[][..]));
-    assert!(saved.contains(&b"ballast"[..]) && saved.contains(&b"row-8"[..]));
+    assert_eq!(
+        (found.rows as usize, &found.problems[..]),
+        (saved.len(), &[][..])
+    );
+    assert!((0..ROWS).all(|row| row == 7 || saved.contains(format!("row-{row}").as_bytes())));
     let covers = |it: &&hansa_node::salvage::LostKeys| {
         it.from.as_ref().is_none_or(|it| it.0 < "row-7")
             && it.to.as_ref().is_none_or(|it| it.0 > "row-7")

@@ -50,6 +50,13 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<Code, Failure> {
     let nothing_saved = |why| Failure::local(format!("{why}; nothing was saved"));
     let source = Source::open(&settings, args.from.as_deref()).map_err(nothing_saved)?;
     let directory = &args.directory;
+    if is_inside(directory, &settings.node.data_dir) {
+        let why = format!(
+            "{} is inside the node's data directory; use a directory on another disk",
+            directory.display()
+        );
+        return Err(nothing_saved(why));
+    }
     let mut plan = Plan::new(
         source.cluster_id().to_owned(),
         BTreeMap::new(),
@@ -93,6 +100,12 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<Code, Failure> {
         Code::No
     };
     let output = Output::new(args.printing.format);
+    for other in Source::other_stores(&settings)
+        .iter()
+        .filter(|_| args.from.is_none())
+    {
+        output.remark(&format!("the node has set aside another store, which may have more rows; to save them, add --from {}", other.display()));
+    }
     code_after_printing(
         output.either(
             &as_json(directory, &manifest, &found),
@@ -100,6 +113,15 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<Code, Failure> {
         ),
         code,
     )
+}
+
+/// Whether a path, which need not exist, is in this directory.
+fn is_inside(path: &Path, directory: &Path) -> bool {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    existing
+        .zip(directory.canonicalize().ok())
+        .is_some_and(|(path, directory)| path.starts_with(directory))
 }
 
 fn save(

@@ -89,6 +89,13 @@ impl Replica {
         decided.chain(self.gaps_of_format_1())
     }
 
+    /// The time ranges in which this node may have lost writes.
+    #[doc(hidden)]
+    pub fn own_gaps(&self) -> Vec<Gap> {
+        let own = self.gaps().filter(|it| it.0 == self.me.node);
+        own.map(|it| *it.1).collect()
+    }
+
     /// The latest end of any known gap, or zero.
     pub(crate) fn newest_gap_end(&self) -> Hlc {
         self.gaps().map(|it| it.1.to).max().unwrap_or(Hlc::ZERO)
