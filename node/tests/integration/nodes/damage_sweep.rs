@@ -256,14 +256,15 @@ async fn sweep(subject: Subject) {
     let (mut served, mut reported, mut violations) = (0, 0, Vec::new());
     for (file, damage) in cases {
         let dir = subject.damaged(&file, damage);
-        let before = files(dir.path()).len();
         match subject.judge(dir.path()).await {
             Ok(true) => served += 1,
-            Ok(false) if matches!(damage, Damage::Missing) && files(dir.path()).len() < before => {
-                violations.push(format!(
-                    "{} missing: other files were deleted",
-                    file.display()
-                ));
+            // A node must not delete anything because a file is missing, so putting the file back restores every row.
+            Ok(false) if matches!(damage, Damage::Missing) => {
+                fs::copy(subject.path("newer").join(&file), dir.path().join(&file)).unwrap();
+                match subject.judge(dir.path()).await {
+                    Ok(true) => reported += 1,
+                    other => violations.push(format!("{} was put back: {other:?}", file.display())),
+                }
             }
             Ok(false) => reported += 1,
             Err(violation) => {
