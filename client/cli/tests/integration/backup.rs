@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
+use hansa_node::store::Engine;
 use tempfile::TempDir;
 
 use crate::nodes::{Cluster, PATIENCE, Shape, code, err};
@@ -425,4 +426,50 @@ fn backups_of_earlier_releases_restore_every_type() {
             assert_eq!(words.join(" "), expected, "{backup}: {read}");
         }
     }
+}
+
+#[test]
+fn a_store_without_its_manifest_is_salvaged_into_a_new_cluster() {
+    let mut home = Cluster::start_with(HOME, |it| it.engine = Engine::Fjall);
+    fill(&home);
+    let expected = contents(&home);
+    assert_eq!(
+        home.json(&["admin", "compact"])["nodes"][0]["complete"],
+        true
+    );
+    let (folder, backup) = place();
+    let (data, topology) = (
+        home.settings[0].data_dir.clone(),
+        folder.path().join("topology.toml"),
+    );
+    fs::write(&topology, home.ok(&["topology", "show"])).unwrap();
+    let salvage = |cluster: &Cluster, to: &str| {
+        let mut command = cluster.command(&["salvage", to, "--node", "node-0", "--data-dir"]);
+        command
+            .arg(&data)
+            .arg("--topology")
+            .arg(&topology)
+            .output()
+            .unwrap()
+    };
+    assert!(err(&salvage(&home, &backup)).contains("must be stopped"));
+    home.stop(..);
+    assert!(
+        err(&salvage(&home, &format!("{}/store/saved", data.display())))
+            .contains("inside the node's data directory")
+    );
+
+    fs::remove_file(data.join("store/current/db/keyspaces/2/current")).unwrap();
+    let saved = salvage(&home, &backup);
+    let said = String::from_utf8_lossy(&saved.stdout);
+    assert_eq!(code(&saved), 1, "{}", err(&saved));
+    assert!(
+        said.starts_with(&format!("saved {} rows", ROWS.len() + 1))
+            && said.contains("may show an older version"),
+        "{said}"
+    );
+    assert!(err(&salvage(&home, &backup)).contains("is not empty"));
+    let away = Cluster::start(AWAY);
+    away.ok(&["backup", "restore", &backup]);
+    assert_eq!(contents(&away), expected);
 }
