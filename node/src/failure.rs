@@ -68,7 +68,7 @@ struct Details {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     code: Code,
-    /// The stable reason.
+    /// The machine-readable reason, such as `OVERLOADED`. It does not change between versions.
     pub reason: &'static str,
     /// Whether anything was applied.
     pub applied: Applied,

@@ -440,7 +440,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_never_panics(noise in vec(any::<u8>(), 0..64)) {
+    fn decoding_random_bytes_never_panics(noise in vec(any::<u8>(), 0..64)) {
         // With the right first byte the noise gets past the format version.
         let mut versioned = vec![1];
         versioned.extend_from_slice(&noise);

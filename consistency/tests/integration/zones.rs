@@ -52,7 +52,7 @@ fn replicas_of(topology: &Topology, shard: ShardId) -> Vec<NodeId> {
     topology.replicas(shard).remove(&REGION).unwrap_or_default()
 }
 
-/// Whether no zone with a spare node has two chosen nodes fewer than another zone.
+/// Whether the chosen nodes are spread evenly: a zone may be two or more behind another only if all of its nodes are chosen.
 fn is_even(zones: &Zones, chosen: &[NodeId]) -> bool {
     let count = |zone: &Vec<NodeId>| zone.iter().filter(|it| chosen.contains(it)).count();
     let most = zones.iter().map(count).max().unwrap();

@@ -45,7 +45,7 @@ fn a_strong_read_does_not_wait_for_an_unresponsive_region() {
             }
             let (took, receipt) = ask(&mut cluster, node, Command::Get(row.clone()));
             let what = format!("{regions} regions of {nodes}, from {region}: {receipt:?}");
-            // In-region hops of a region that has several nodes.
+            // Allow 2 ms more for the hops inside a region that has several nodes.
             let bar = Duration::from_millis(detour + 2);
             assert!(took >= Duration::from_millis(*detour), "nobody was silent");
             assert!(took <= bar, "{took:?}, {what}");

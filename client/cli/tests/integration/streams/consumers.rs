@@ -409,7 +409,7 @@ fn consumer_calls_can_be_dropped_at_random_points() {
 }
 
 #[test]
-fn consumer_reply_that_no_pull_collects_goes_to_another_worker() {
+fn consumer_gives_the_changes_of_an_abandoned_pull_to_another_worker() {
     let cluster = Cluster::start(ALONE);
     run(
         &cluster,
