@@ -36,6 +36,8 @@ pub(super) mod escrow;
 mod expiring;
 pub(super) mod local;
 pub(super) mod merge;
+#[cfg(feature = "mutants")]
+mod mutants;
 pub(super) mod retries;
 pub(super) mod siblings;
 mod spreading;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::key::{Order, Row, ShardId};
+use crate::key::{Row, ShardId};
 use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -36,7 +36,7 @@ impl Replica {
         let request = job.request.clone();
         let result = match &request.command {
             Command::Get(row) => self.read_row(turn, &request, row),
-            Command::Scan(scan) => self.read_page(turn, &request, scan, shard),
+            Command::Scan(scan) => self.serve_scan(turn, &request, scan, shard),
             _ => {
                 let admitted = self.admit_merge(&request.command);
                 match admitted.and_then(|()| self.write_row(turn, id, &request, shard)) {
@@ -87,54 +87,49 @@ impl Replica {
 
     /// The timestamps that reading a row adds to the session token.
     pub(crate) fn context_of(&self, record: &Record) -> Context {
-        if !self.rules.broken(Mutant::TokenFromStamp) {
-            return record.context();
+        #[cfg(feature = "mutants")]
+        if self.rules.broken(Mutant::TokenFromStamp) {
+            return self.context_from_stamp(record);
         }
-        match &record.state {
-            State::Register(register) => {
-                let node = match register.marker.tag {
-                    Tag::Strong(ballot, _) => ballot.origin.node,
-                    Tag::Entry(dot) => dot.origin.node,
-                };
-                let region = self.topology.region_of(node).unwrap_or(self.me.region);
-                Context::of(region, register.marker.hlc)
-            }
-            _ => record.context(),
-        }
+        record.context()
     }
 
-    fn read_page(
+    fn serve_scan(
         &mut self,
         turn: &mut Turn<'_>,
         request: &Request,
         scan: &Scan,
         shard: ShardId,
     ) -> Result<Reply, Refusal> {
+        let (answer, seen) = self
+            .read_page(turn, request, scan)
+            .map_err(|damage| self.handle_damage(turn, damage))?;
+        Ok(self.local_reply(turn, request, answer, &seen, shard))
+    }
+
+    /// Reads one page of a scan. Also returns the timestamps that the page adds to the session token.
+    pub(crate) fn read_page(
+        &self,
+        turn: &Turn<'_>,
+        request: &Request,
+        scan: &Scan,
+    ) -> Result<(Answer, Context), Damaged> {
         let mut rows = Vec::new();
         let mut seen = Context::new();
         let (mut visited, mut bytes) = (0, 0);
         let mut next = None;
         let mut damage = None;
-        let range = scan.range();
-        let order = match self.rules.broken(Mutant::DescendingScanAscends) {
-            true => Order::Ascending,
-            false => scan.order(),
-        };
-        let skips = match order {
-            Order::Ascending => self.rules.broken(Mutant::PageSkipsRow),
-            Order::Descending => self.rules.broken(Mutant::DescendingPageSkipsRow),
-        };
-        let teaches = !self.rules.broken(Mutant::PageNotInToken);
-        let covers_omitted = !self.rules.broken(Mutant::OmittedRowNotInToken);
+        let (range, order) = (scan.range(), scan.order());
+        #[cfg(feature = "mutants")]
+        let order = self.mutate_scan_order(order);
         let moment = self.moment_for(turn, request);
         let mut visit = |key: &[u8], value: Bytes| {
             // Also limit the visited rows. Most of them may be tombstones, and a long scan delays all other requests.
             if rows.len() >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX {
-                next = Some(match order {
-                    Order::Ascending if skips => Order::Descending.position_of(key),
-                    Order::Descending if skips => Order::Ascending.position_of(key),
-                    order => order.position_of(key),
-                });
+                let position = order.position_of(key);
+                #[cfg(feature = "mutants")]
+                let position = self.mutate_page_position(position, order, key);
+                next = Some(position);
                 return ControlFlow::Break(());
             }
             visited += 1;
@@ -142,9 +137,10 @@ impl Replica {
             match scanned(key, &value, moment) {
                 Ok((row, record)) => {
                     // The session also observes the deleted rows that the page omits.
-                    if teaches && (row.is_some() || covers_omitted) {
-                        seen.join(&record.context());
-                    }
+                    let context = record.context();
+                    #[cfg(feature = "mutants")]
+                    let context = self.mutate_page_context(context, row.is_some());
+                    seen.join(&context);
                     self.add_expiry_to_token(&mut seen, Some(&record.state), moment);
                     rows.extend(row);
                     ControlFlow::Continue(())
@@ -155,21 +151,19 @@ impl Replica {
                 }
             }
         };
-        turn.scan_ordered(Family::Data, range.start(), range.end(), order, &mut visit)
-            .map_err(|damage| self.handle_damage(turn, damage))?;
+        turn.scan_ordered(Family::Data, range.start(), range.end(), order, &mut visit)?;
         if let Some(damage) = damage {
-            return Err(self.handle_damage(turn, damage));
+            return Err(damage);
         }
-        let answer = Answer::Page { rows, next };
-        Ok(self.local_reply(turn, request, answer, &seen, shard))
+        Ok((Answer::Page { rows, next }, seen))
     }
 
     /// The initial session token of a reply, which covers everything that the session has already seen.
     fn session_base(&self, request: &Request) -> Context {
-        match self.rules.broken(Mutant::TokenReplaced) {
-            true => Context::new(),
-            false => request.context.clone(),
+        if self.rules.broken(Mutant::TokenReplaced) {
+            return Context::new();
         }
+        request.context.clone()
     }
 
     pub(crate) fn local_reply(
@@ -291,12 +285,13 @@ impl Replica {
     }
 
     fn own_entry(&self, request: &Request, hlc: Hlc, changes: Vec<Change>) -> Entry {
+        let mut deps = request.context.clone();
+        if self.rules.broken(Mutant::DepsOmitted) {
+            deps = Context::new();
+        }
         Entry {
             hlc,
-            deps: match self.rules.broken(Mutant::DepsOmitted) {
-                true => Context::new(),
-                false => request.context.clone(),
-            },
+            deps,
             request: request.request_id,
             changes,
             extension: Bytes::new(),
@@ -321,10 +316,10 @@ impl Replica {
                 tag: Tag::Entry(dot),
             };
             let write = State::written(stamp, value, ttl_of(&self.topology, request));
-            match self.rules.broken(Mutant::LineageOmitted) {
-                true => write,
-                false => write.over(before),
+            if self.rules.broken(Mutant::LineageOmitted) {
+                return write;
             }
+            write.over(before)
         };
         let value_type = request
             .command
@@ -414,9 +409,9 @@ impl Replica {
             Some(State::Counter(counter)) => counter.totals(actor),
             _ => (0, 0),
         };
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::AdditiveCounterEntries) {
-            let alone = Counter::plus((0, 0), amount).map_err(overflow)?;
-            return Ok(State::Counter(Counter::of(actor, alone)));
+            return super::mutants::counter_delta(actor, amount);
         }
         let logged = self.logged_totals(row, actor, applied);
         let totals = Counter::plus(logged, amount).map_err(overflow)?;
@@ -436,12 +431,12 @@ impl Replica {
             })
             .fold(applied, |(up, down), (p, n)| {
                 if self.rules.broken(Mutant::LastUncommittedTotalsUsed) {
-                    (p, n)
-                } else if self.rules.broken(Mutant::UncommittedDecrementsIgnored) {
-                    (up.max(p), down)
-                } else {
-                    (up.max(p), down.max(n))
+                    return (p, n);
                 }
+                if self.rules.broken(Mutant::UncommittedDecrementsIgnored) {
+                    return (up.max(p), down);
+                }
+                (up.max(p), down.max(n))
             })
     }
 
@@ -488,15 +483,14 @@ impl Replica {
             .filter(|node| !held.is_closed(*node))
             .map(|node| {
                 let peer = self.peers.get(&node)?;
-                let fresh_at = match self.rules.broken(Mutant::FreshWhenHeard) {
-                    true => peer.heard_at?,
-                    false if !held.may_have_vouched_writers() => peer.known(shard).fresh_at?,
-                    false => peer
-                        .known(shard)
-                        .fresh_at
-                        .max(self.vouched_fresh_at(now, shard, node))?,
-                };
-                Some(now.saturating_sub(fresh_at))
+                let mut fresh_at = peer.known(shard).fresh_at;
+                if held.may_have_vouched_writers() {
+                    fresh_at = fresh_at.max(self.vouched_fresh_at(now, shard, node));
+                }
+                if self.rules.broken(Mutant::FreshWhenHeard) {
+                    fresh_at = peer.heard_at;
+                }
+                Some(now.saturating_sub(fresh_at?))
             })
             .try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?)))
     }

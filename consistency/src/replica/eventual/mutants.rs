@@ -1,0 +1,65 @@
+//! The wrong implementations of eventual and session operations that [mutants](crate::mutants) use.
+
+use bytes::Bytes;
+
+use crate::key::Order;
+use crate::mutants::Mutant;
+use crate::record::Record;
+use crate::request::Refusal;
+use crate::session::Context;
+use crate::value::{Actor, Counter, State};
+use crate::version::Tag;
+
+use crate::replica::Replica;
+use crate::replica::replies::overflow;
+
+impl Replica {
+    /// Derives a register's context from its stamp, instead of from the entries that changed the row.
+    pub(super) fn context_from_stamp(&self, record: &Record) -> Context {
+        let State::Register(register) = &record.state else {
+            return record.context();
+        };
+        let node = match register.marker.tag {
+            Tag::Strong(ballot, _) => ballot.origin.node,
+            Tag::Entry(dot) => dot.origin.node,
+        };
+        let region = self.topology.region_of(node).unwrap_or(self.me.region);
+        Context::of(region, register.marker.hlc)
+    }
+
+    /// Lets a mutant ignore the order of a scan.
+    pub(super) fn mutate_scan_order(&self, order: Order) -> Order {
+        if self.rules.broken(Mutant::DescendingScanAscends) {
+            return Order::Ascending;
+        }
+        order
+    }
+
+    /// Lets a mutant start the next page after `key` instead of at `key`.
+    pub(super) fn mutate_page_position(&self, position: Bytes, order: Order, key: &[u8]) -> Bytes {
+        let (mutant, reversed) = match order {
+            Order::Ascending => (Mutant::PageSkipsRow, Order::Descending),
+            Order::Descending => (Mutant::DescendingPageSkipsRow, Order::Ascending),
+        };
+        if self.rules.broken(mutant) {
+            return reversed.position_of(key);
+        }
+        position
+    }
+
+    /// Lets a mutant leave a scanned row out of the session token.
+    pub(super) fn mutate_page_context(&self, context: Context, is_returned: bool) -> Context {
+        if self.rules.broken(Mutant::PageNotInToken)
+            || (!is_returned && self.rules.broken(Mutant::OmittedRowNotInToken))
+        {
+            return Context::new();
+        }
+        context
+    }
+}
+
+/// A counter change that contains one increment instead of the actor's totals.
+pub(super) fn counter_delta(actor: Actor, amount: i64) -> Result<State, Refusal> {
+    let delta = Counter::plus((0, 0), amount).map_err(overflow)?;
+    Ok(State::Counter(Counter::of(actor, delta)))
+}
