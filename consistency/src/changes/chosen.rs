@@ -22,10 +22,10 @@ pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
 /// Strong versions restart after a tombstone is collected, so the timestamps are also compared. A node that logs a
 /// later value of a row has advanced its clock past the earlier value.
 pub(super) fn supersedes(reported: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
-    match rules.broken(Mutant::OlderChosenTold) {
-        true => reported == *version,
-        false => reported >= *version && logged >= version.hlc,
+    if rules.broken(Mutant::OlderChosenTold) {
+        return reported == *version;
     }
+    reported >= *version && logged >= version.hlc
 }
 
 impl ChangeReader<'_> {

@@ -25,10 +25,10 @@ impl ChangeReader<'_> {
     /// that logs a value has advanced its clock past the value's timestamp.
     pub(super) fn may_be_repeat(&self, version: &Stamp) -> bool {
         let newest = self.from.times.newest();
-        match self.resolved.rules.broken(Mutant::EqualClockIsNews) {
-            true => version.hlc < newest,
-            false => version.hlc <= newest,
+        if self.resolved.rules.broken(Mutant::EqualClockIsNews) {
+            return version.hlc < newest;
         }
+        version.hlc <= newest
     }
 
     /// Whether `version` is a repeat for a reader that has passed `change`, in an entry with the timestamp `logged`.

@@ -64,23 +64,18 @@ impl<V: PartialEq> Acceptor<V> {
     /// [`Nack`] when a higher ballot was promised, or another value was accepted under this one.
     pub fn accept(&mut self, ballot: Ballot, value: &Arc<V>, rules: Rules) -> Result<bool, Nack> {
         if ballot == self.accepted && ballot != Ballot::ZERO {
-            let again = self.value.as_ref() != Some(value);
             if rules.broken(Mutant::DoubleBallot) {
-                self.value = Some(value.clone());
-                return Ok(again);
+                return Ok(self.value.replace(value.clone()).as_ref() != Some(value));
             }
-            // Another value under the same ballot: no honest proposer sends one.
-            return match again {
-                true => Err(self.nack()),
-                false => Ok(false),
-            };
+            // A correct proposer never sends another value under the same ballot.
+            if self.value.as_ref() != Some(value) {
+                return Err(self.nack());
+            }
+            return Ok(false);
         }
-        let floor = if rules.broken(Mutant::PromiseIgnored) {
-            self.accepted
-        } else {
-            self.promised
-        };
-        if ballot < floor || ballot < self.accepted {
+        if (ballot < self.promised && !rules.broken(Mutant::PromiseIgnored))
+            || ballot < self.accepted
+        {
             return Err(self.nack());
         }
         debug_assert!(

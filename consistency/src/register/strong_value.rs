@@ -425,12 +425,11 @@ impl StrongValue {
     }
 
     /// The state that the operation merges into the row, or `None` if the row cannot accept the operation.
-    fn change(&self, operation: &Operation, index: u16, place: Place) -> Option<State> {
+    fn change(&self, operation: &Operation, mut index: u16, place: Place) -> Option<State> {
         let version = self.next_version(index, place.rules);
-        let index = match place.rules.broken(Mutant::GroupSharesDot) {
-            true => 0,
-            false => index,
-        };
+        if place.rules.broken(Mutant::GroupSharesDot) {
+            index = 0;
+        }
         let added = || self.added_element((version, place.ballot, index), place.rules);
         if let Some(change) = expiring::change(self.state.as_ref(), operation, added, place) {
             return change.ok();
@@ -505,12 +504,10 @@ impl StrongValue {
     }
 
     fn count(&self, amount: i64, place: Place) -> Option<State> {
-        let own = place.rules.broken(Mutant::StrongIncrementsOnOwnActor);
-        let actor = if own {
-            Actor::Origin(place.ballot.origin)
-        } else {
-            Actor::Strong
-        };
+        let mut actor = Actor::Strong;
+        if place.rules.broken(Mutant::StrongIncrementsOnOwnActor) {
+            actor = Actor::Origin(place.ballot.origin);
+        }
         let empty = Counter::default();
         let counter = match &self.state {
             Some(State::Counter(counter)) => counter,

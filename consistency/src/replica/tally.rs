@@ -209,10 +209,10 @@ impl Replica {
             if let Some(peer) = self.peers.get_mut(&node) {
                 // A sum does not depend on the order of the shards, so both nodes get the same digest.
                 let group = &mut peer.digests[group_of(shard)];
-                *group = match self.rules.broken(Mutant::GroupDigestOfOneShard) {
-                    true => now.digest,
-                    false => group.wrapping_sub(before.digest).wrapping_add(now.digest),
-                };
+                *group = group.wrapping_sub(before.digest).wrapping_add(now.digest);
+                if self.rules.broken(Mutant::GroupDigestOfOneShard) {
+                    *group = now.digest;
+                }
                 peer.not_agreed.insert(shard);
             }
         }
@@ -306,10 +306,10 @@ fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (
 fn count(shard: ShardId, held: &Shard, rules: Rules) -> ShardTotals {
     let mut count = ShardTotals::default();
     for (origin, log) in held.logs.iter().filter(|(_, log)| log.applied > 0) {
-        let end = match rules.broken(Mutant::DigestWithoutEnds) {
-            true => 0,
-            false => log.applied,
-        };
+        let mut end = log.applied;
+        if rules.broken(Mutant::DigestWithoutEnds) {
+            end = 0;
+        }
         let name = layout::entry(shard, *origin, end);
         let digest = xxhash_rust::xxh3::xxh3_64(&name);
         count.digest = count.digest.wrapping_add(digest);

@@ -141,7 +141,7 @@ impl Replica {
         request: &Request,
         changes: &[Command],
         dot: Dot,
-        hlc: Hlc,
+        mut hlc: Hlc,
     ) -> Result<(Vec<Change>, Answer), Refusal> {
         let mut all = Vec::with_capacity(changes.len());
         for (number, change) in (1..).zip(changes) {
@@ -149,10 +149,9 @@ impl Replica {
             let Some(row) = change.row() else {
                 continue;
             };
-            let hlc = match self.rules.broken(Mutant::AtomicTicks) {
-                true => self.clock.tick(turn.now),
-                false => hlc,
-            };
+            if self.rules.broken(Mutant::AtomicTicks) {
+                hlc = self.clock.tick(turn.now);
+            }
             let made = self.row_change(turn, &alone(request, change), row, dot, hlc);
             let (change, _) = made.map_err(|refusal| numbered(number, refusal))?;
             all.push(change);

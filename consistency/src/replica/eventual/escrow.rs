@@ -292,10 +292,10 @@ impl Replica {
         };
         let share = self.own_share(&row, &quota);
         let theirs = quota.share(|node| self.holder(&row, node) == Some(from));
-        let asked = match self.rules.broken(Mutant::GivesWhatItLacks) {
-            true => amount,
-            false => amount.min(share),
-        };
+        let mut asked = amount.min(share);
+        if self.rules.broken(Mutant::GivesWhatItLacks) {
+            asked = amount;
+        }
         let gift = asked + share.saturating_sub(asked).saturating_sub(theirs) / 2;
         debug_assert!(
             gift <= share || self.rules.has_mutant(),

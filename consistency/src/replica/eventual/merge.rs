@@ -172,10 +172,9 @@ impl Replica {
 
     /// Converts a row's state from `cluster` to its equivalent in this cluster.
     pub(crate) fn merged_here(&self, cluster: ClusterId, state: &State) -> State {
-        let here = match self.rules.broken(Mutant::ForeignChainMerged) {
-            true => cluster,
-            false => self.topology.cluster,
-        };
-        state.clone().moved(cluster, here)
+        if self.rules.broken(Mutant::ForeignChainMerged) {
+            return state.clone().moved(cluster, cluster);
+        }
+        state.clone().moved(cluster, self.topology.cluster)
     }
 }

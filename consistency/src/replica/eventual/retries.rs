@@ -350,12 +350,11 @@ impl Replica {
             RetryStatus::New => Ok(None),
             RetryStatus::Overtaken => Err(unknown(OVERTAKEN)),
             RetryStatus::Unclear(why) => Err(unknown(why)),
-            RetryStatus::Here(dot, answer, context) => {
+            RetryStatus::Here(dot, answer, mut context) => {
                 turn.note(Note::RequestRecalled);
-                let context = match self.rules.broken(Mutant::RepeatNotInToken) {
-                    true => Context::new(),
-                    false => context,
-                };
+                if self.rules.broken(Mutant::RepeatNotInToken) {
+                    context = Context::new();
+                }
                 let reply = self.local_reply(turn, request, answer, &context, shard);
                 Ok(Some((dot, reply)))
             }
@@ -372,14 +371,11 @@ impl Replica {
         let may_have_predecessor = self.eventual.recent.has_joined
             && !self.rules.broken(Mutant::PredecessorRequestRepeated);
         let sure = (self.votes() && !may_have_predecessor) || request.retry_of.is_none();
-        match sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
-            true => self.eventual.recent.watermark,
-            false => self
-                .eventual
-                .recent
-                .watermark
-                .max(self.eventual.recent.unconfirmed_watermark),
+        let recent = &self.eventual.recent;
+        if sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
+            return recent.watermark;
         }
+        recent.watermark.max(recent.unconfirmed_watermark)
     }
 }
 

@@ -162,10 +162,10 @@ impl Replica {
         let regions = self.reachable_shares(&row, &quota);
         let shares: BTreeMap<RegionId, u64> =
             regions.iter().map(|(region, it)| (*region, it.0)).collect();
-        let own = match self.rules.broken(Mutant::SpreadsForeignShares) {
-            true => u64::MAX,
-            false => self.own_share(&row, &quota),
-        };
+        let mut own = self.own_share(&row, &quota);
+        if self.rules.broken(Mutant::SpreadsForeignShares) {
+            own = u64::MAX;
+        }
         let amounts = transfers(&shares, self.me.region, own).into_iter();
         let to_node = |(region, amount): (RegionId, u64)| Some((regions.get(&region)?.1, amount));
         let gifts: Vec<(NodeId, u64)> = amounts.filter_map(to_node).collect();

@@ -200,10 +200,10 @@ impl Replica {
 
     /// The time that is used for pull timeouts.
     fn asked_at(&self, turn: &Turn<'_>) -> Duration {
-        match self.rules.broken(Mutant::PullNotRepeated) {
-            true => Duration::ZERO,
-            false => turn.now.monotonic,
+        if self.rules.broken(Mutant::PullNotRepeated) {
+            return Duration::ZERO;
         }
+        turn.now.monotonic
     }
 
     pub(crate) fn prefixes(&self, shard: ShardId) -> Vec<Prefix> {

@@ -366,10 +366,10 @@ impl Replica {
         }
         let last = last_of(&run);
         // The message determines whether the entries are committed, because during rebalancing the sender may use a different replica set.
-        let near = match self.rules.broken(Mutant::PushTakenForCommitted) {
-            true => self.commits_for(shard, from),
-            false => self.is_near(from) && committed < last,
-        };
+        let mut near = self.is_near(from) && committed < last;
+        if self.rules.broken(Mutant::PushTakenForCommitted) {
+            near = self.commits_for(shard, from);
+        }
         if near
             && !(self.commits_for(shard, from) && self.accepts_append(turn, shard, origin, term))
         {

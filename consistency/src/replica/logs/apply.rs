@@ -184,9 +184,11 @@ impl Replica {
     }
 
     fn apply_entry(&mut self, turn: &mut Turn<'_>, region: RegionId, entry: &Entry) {
-        let halved = region != self.me.region && self.rules.broken(Mutant::AtomicHalved);
-        let shown = if halved { 1 } else { entry.changes.len() };
-        for change in entry.changes.iter().take(shown) {
+        let mut changes = entry.changes.as_slice();
+        if self.rules.broken(Mutant::AtomicHalved) && region != self.me.region {
+            changes = changes.get(..1).unwrap_or_default();
+        }
+        for change in changes {
             if self.copy_has_settled(&change.row, entry.hlc) {
                 continue;
             }

@@ -322,10 +322,10 @@ impl Replica {
             while self.drop_segment(turn, keyspace, old) {}
         }
         // A burst of writes must not invalidate the cursor of a reader that follows closely.
-        let recent = match self.rules.broken(Mutant::SizeLimitDropsRecentHistory) {
-            true => Hlc::from_ms(turn.now.wall_ms),
-            false => Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS)),
-        };
+        let mut recent = Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
+        if self.rules.broken(Mutant::SizeLimitDropsRecentHistory) {
+            recent = Hlc::from_ms(turn.now.wall_ms);
+        }
         while let Some(keyspace) = self.logs.history.largest_above(most) {
             if !self.drop_segment(turn, keyspace, recent) {
                 self.close_segment(turn, keyspace);

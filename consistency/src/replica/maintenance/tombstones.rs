@@ -378,10 +378,10 @@ impl Replica {
             return;
         }
         if round.ask.step == Step::Agree {
-            round.ask.step = match self.rules.broken(Mutant::ForgottenWhenAgreed) {
-                true => Step::Forget,
-                false => Step::Retire,
-            };
+            round.ask.step = Step::Retire;
+            if self.rules.broken(Mutant::ForgottenWhenAgreed) {
+                round.ask.step = Step::Forget;
+            }
             round.ask.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
             if round.ask.step == Step::Retire && !round.awaited.is_empty() {

@@ -152,10 +152,10 @@ impl Contributions {
             return Contribution::empty(now);
         };
         let is_counted = own.start >= self.run_start() && now < self.end();
-        match is_counted || writer.rules.broken(Mutant::ExpiredCounterContinues) {
-            true => *own,
-            false => Contribution::empty(now.max(Hlc(own.start.0.saturating_add(1)))),
+        if is_counted || writer.rules.broken(Mutant::ExpiredCounterContinues) {
+            return *own;
         }
+        Contribution::empty(now.max(Hlc(own.start.0.saturating_add(1))))
     }
 }
 
