@@ -131,10 +131,10 @@ impl Replica {
         let Some(peer) = self.peers.get(&to) else {
             return;
         };
-        let listed_since = match self.rules.broken(Mutant::HeartbeatSinceSent) {
-            true => peer.pinged,
-            false => peer.echoed,
-        };
+        let mut listed_since = peer.echoed;
+        if self.rules.broken(Mutant::HeartbeatSinceSent) {
+            listed_since = peer.pinged;
+        }
         let echo = peer.last_ping.map(|(ping, at)| Echo {
             ping,
             held_us: (now - at).as_micros() as u64,
@@ -153,7 +153,7 @@ impl Replica {
         let (since, (assigned, goes_on)) = self.statement_to(to);
         self.sessions.next_ping += 1;
         let (evicted, renewed) = self.told_evictions();
-        let heartbeat = Heartbeat {
+        let mut heartbeat = Heartbeat {
             evicted,
             renewed,
             remembers: self.membership.evicted().remembers,
@@ -172,15 +172,15 @@ impl Replica {
                 .map(|round_trip| round_trip.as_micros() as u64),
             rosters: self.rosters_since(listed_since),
             accepted: self.accepted_rosters(to),
-            clock_ms: Some(match self.rules.broken(Mutant::TakenOverTold) {
-                true => self.clock.last().ms(),
-                false => self.time.told(now).clock_ms,
-            }),
+            clock_ms: Some(self.time.told(now).clock_ms),
             agreed_ms: self.time.told(now).agreed_ms,
             stage_done: self.membership.moving().done(),
             store: self.membership.deciding().store(),
             applied: self.applied_everywhere(),
         };
+        if self.rules.broken(Mutant::TakenOverTold) {
+            heartbeat.clock_ms = Some(self.clock.last().ms());
+        }
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.sent_ping(ping, goes_on, now);
@@ -198,10 +198,10 @@ impl Replica {
         let Some(peer) = self.peers.get(&to) else {
             return (0, StatedLogs::default());
         };
-        let from = match self.rules.broken(Mutant::HeartbeatSinceSent) {
-            true => since(peer.pinged),
-            false => peer.stated(),
-        };
+        let mut from = peer.stated();
+        if self.rules.broken(Mutant::HeartbeatSinceSent) {
+            from = since(peer.pinged);
+        }
         let part = self.assigned(to, from, self.retention.heartbeat_logs);
         match (part, peer.last_ping) {
             (part, _) if part.1.is_none() || peer.takes_more => (peer.echoed, part),

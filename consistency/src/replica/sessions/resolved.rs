@@ -94,9 +94,11 @@ impl Resolved {
 
     /// Whether there may be an entry between `since` and the resolved timestamps.
     pub fn has_news(&self, since: &Context) -> bool {
-        let told = |region| match self.rules.broken(Mutant::NewsByNewestRegion) {
-            true => since.newest(),
-            false => since.get(region),
+        let told = |region| {
+            if self.rules.broken(Mutant::NewsByNewestRegion) {
+                return since.newest();
+            }
+            since.get(region)
         };
         let mut times = self.times.iter();
         times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
@@ -199,10 +201,10 @@ impl Replica {
         };
         // Stay within the clock's reserved bound, because a restart may reissue later timestamps. A new writer has already adopted
         // this clock.
-        let latest = match self.rules.broken(Mutant::ResolvedBeyondReserve) {
-            true => self.clock.moment(now),
-            false => self.clock.within_reserve(),
-        };
+        let mut latest = self.clock.within_reserve();
+        if self.rules.broken(Mutant::ResolvedBeyondReserve) {
+            latest = self.clock.moment(now);
+        }
         for (region, time) in times {
             resolved.times.raise(region, time.min(latest));
         }

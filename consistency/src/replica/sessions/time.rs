@@ -258,20 +258,20 @@ impl Time {
     fn of_majority(&self, value: impl Fn(NodeId) -> Option<Offset>) -> Option<Offset> {
         let of = |node: &NodeId| value(*node);
         let region = |nodes: &Vec<NodeId>| reached_by_most(nodes.iter().map(of).collect());
-        match self.rules.broken(Mutant::FastestClockRules) {
-            true => self.regions.iter().flatten().filter_map(of).max(),
-            false => reached_by_most(self.regions.iter().map(region).collect()),
+        if self.rules.broken(Mutant::FastestClockRules) {
+            return self.regions.iter().flatten().filter_map(of).max();
         }
+        reached_by_most(self.regions.iter().map(region).collect())
     }
 
     /// The clock that this node reports to its peers: its wall clock, or the value it would have if it had not been set back. Once
     /// the difference is within `APART_MAX`, the wall clock is used directly, and hybrid clocks pause until it catches up.
     fn own(&self, now: Duration) -> Offset {
         let kept = self.reached.slowed(now);
-        match kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {
-            true => kept,
-            false => self.shown,
+        if kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {
+            return kept;
         }
+        self.shown
     }
 
     /// Takes the clock readings of a step. Returns the time that the step uses, and the upper bound of the current time.
@@ -280,11 +280,13 @@ impl Time {
         let now = now.monotonic;
         let (own, agreed) = (self.own(now), self.agreed.slowed(now));
         let mut gone = match self.others {
-            _ if self.rules.broken(Mutant::OwnClockRules) => own,
             Some(others) if own > others.soonest + APART_MAX => own.min(others.most).max(agreed),
             _ if self.shown < agreed - APART_MAX => own.max(agreed),
             _ => own,
         };
+        if self.rules.broken(Mutant::OwnClockRules) {
+            gone = own;
+        }
         if self.is_unsure(now) {
             // The hybrid clock waits meanwhile, so `reached` does not advance.
         } else if self.is_leap(gone, now) {
@@ -304,8 +306,10 @@ impl Time {
     fn is_leap(&self, time: Offset, now: Duration) -> bool {
         let is_alone = !self.has_company && now >= self.opened + HEARD;
         let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
-        let leaps = [Mutant::LeapBelieved, Mutant::OwnClockRules].map(|it| self.rules.broken(it));
-        is_far && !is_alone && leaps == [false; 2]
+        is_far
+            && !is_alone
+            && !self.rules.broken(Mutant::LeapBelieved)
+            && !self.rules.broken(Mutant::OwnClockRules)
     }
 
     /// The upper bound of the current time.

@@ -93,10 +93,10 @@ impl Replica {
             of(peer.known(shard)).filter(|_| !lacks_ends)
         };
         let committers = held.placement.committers(writer)?;
-        match self.rules.broken(Mutant::VouchedByOne) {
-            true => committers.nodes().filter_map(word).max(),
-            false => committers.reached_value(word),
+        if self.rules.broken(Mutant::VouchedByOne) {
+            return committers.nodes().filter_map(word).max();
         }
+        committers.reached_value(word)
     }
 
     /// The time up to which this node has all of a writer's entries in a shard, according to the replicas that vouch for it.

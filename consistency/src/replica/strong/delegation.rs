@@ -154,11 +154,12 @@ impl Replica {
 
     /// Returns a new ballot. A mutant reuses the ballot of the previous delegation.
     fn ballot_to_delegate(&mut self, turn: &Turn<'_>, row: &Row) -> Ballot {
-        let before = self.group(row).and_then(|group| group.delegated_under());
-        match before.filter(|_| self.rules.broken(Mutant::DelegationReusesBallot)) {
-            Some(ballot) => ballot,
-            None => self.fresh_ballot(turn),
+        if self.rules.broken(Mutant::DelegationReusesBallot)
+            && let Some(ballot) = self.group(row).and_then(|group| group.delegated_under())
+        {
+            return ballot;
         }
+        self.fresh_ballot(turn)
     }
 
     /// Writes this node's promise, and returns it with the batches to delegate. Returns `None` if the ballot is not above the current

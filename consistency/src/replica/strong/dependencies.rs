@@ -142,10 +142,10 @@ impl Dependencies {
                 writes.iter().for_each(|it| self.record(it, step.sequence));
             }
         }
-        let metadata = match step.rules.broken(Mutant::MessageSentBeforeMetadata) {
-            true => 0,
-            false => self.metadata,
-        };
+        let mut metadata = self.metadata;
+        if step.rules.broken(Mutant::MessageSentBeforeMetadata) {
+            metadata = 0;
+        }
         for envelope in envelopes(effects) {
             if envelope.message.states_its_dependency() {
                 let needed = self.needed_by(envelope, step);
@@ -158,20 +158,21 @@ impl Dependencies {
     /// The newest write besides metadata that a message depends on, or `None` if it depends on all writes.
     fn needed_by(&self, envelope: &Envelope, step: Step) -> Option<u64> {
         let rules = step.rules;
-        let state_of = |row: &Row| match rules.broken(Mutant::UnsyncedStateReported) {
-            true => 0,
-            false => self
-                .written(Family::Data, row)
-                .max(self.written(Family::Slot, row)),
+        let state_of = |row: &Row| {
+            if rules.broken(Mutant::UnsyncedStateReported) {
+                return 0;
+            }
+            self.written(Family::Data, row)
+                .max(self.written(Family::Slot, row))
         };
         let (ballot, records) = match &envelope.message {
             Message::Read { .. } => return Some(0),
             Message::Prepare { ballot, .. } => (*ballot, 0),
             Message::Accept { vote, ballot, .. } => {
-                let accepted = match rules.broken(Mutant::AcceptSentBeforeEarlierAcceptance) {
-                    true => 0,
-                    false => envelope.store_sequence,
-                };
+                let mut accepted = envelope.store_sequence;
+                if rules.broken(Mutant::AcceptSentBeforeEarlierAcceptance) {
+                    accepted = 0;
+                }
                 let needs_row =
                     self.absorbed && !rules.broken(Mutant::AcceptSentBeforeAbsorbedWrite);
                 let row = needs_row.then(|| self.written(Family::Data, &vote.row));

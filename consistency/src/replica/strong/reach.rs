@@ -155,8 +155,10 @@ impl Replica {
     /// so an old copy of the store could restore deleted data. A node that has lost data fails the row's operations. A node
     /// whose store is not confirmed yet tries again later.
     pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+        if self.rules.broken(Mutant::ProposedInDoubt) {
+            return true;
+        }
         match self.membership.standing() {
-            _ if self.rules.broken(Mutant::ProposedInDoubt) => true,
             Standing::Voting => true,
             Standing::Asking { answered } => self.shards.get(&row.shard()).is_some_and(|held| {
                 let has_answered = |it| it == self.me.node || answered.contains(&it);

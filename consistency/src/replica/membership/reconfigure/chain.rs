@@ -229,10 +229,10 @@ impl Replica {
 
     /// The move state for the next version, if a move can advance automatically.
     fn moves_due(&self) -> Option<Moves> {
-        let is_done = match self.rules.broken(Mutant::LeavesEarly) {
-            true => self.membership.moving.done() == self.moves().since,
-            false => self.awaited().is_empty(),
-        };
+        let mut is_done = self.awaited().is_empty();
+        if self.rules.broken(Mutant::LeavesEarly) {
+            is_done = self.membership.moving.done() == self.moves().since;
+        }
         match self.stage().is_some() && is_done {
             true => Some(self.moves().next_stage(self.version() + 1)),
             false => self.absences_due(),
@@ -350,26 +350,21 @@ impl Replica {
 
     /// The nodes whose votes this proposer counts.
     fn asked(&self) -> Voters {
-        match self
-            .membership
-            .deciding
-            .proposal
-            .as_ref()
-            .map(|it| &it.change)
+        if self.rules.broken(Mutant::ChainOfNext)
+            && let Some(proposal) = &self.membership.deciding.proposal
+            && let Change::Topology { topology, .. } = &proposal.change
         {
-            Some(Change::Topology { topology, .. }) if self.rules.broken(Mutant::ChainOfNext) => {
-                deciders(topology)
-            }
-            _ => self.deciders(),
+            return deciders(topology);
         }
+        self.deciders()
     }
 
     fn are_enough(&self, has: impl Fn(NodeId) -> bool) -> bool {
         let all = self.asked();
-        match self.configuration().is_none() && !self.rules.broken(Mutant::FirstByMajority) {
-            true => all.nodes().all(has),
-            false => all.reached(has),
+        if self.configuration().is_none() && !self.rules.broken(Mutant::FirstByMajority) {
+            return all.nodes().all(has);
         }
+        all.reached(has)
     }
 
     /// Recovers the votes of an unlisted store, once the deciders that have not promised cannot form a quorum. The promises then include

@@ -77,12 +77,14 @@ pub enum Standing {
 
 impl Standing {
     pub(crate) fn opened(lost: bool, rules: Rules) -> Standing {
-        match (lost, rules.broken(Mutant::IncarnationReused)) {
-            (true, false) => Standing::Lost,
-            (_, true) => Standing::Voting,
-            (false, false) => Standing::Asking {
-                answered: BTreeSet::new(),
-            },
+        if rules.broken(Mutant::IncarnationReused) {
+            return Standing::Voting;
+        }
+        if lost {
+            return Standing::Lost;
+        }
+        Standing::Asking {
+            answered: BTreeSet::new(),
         }
     }
 
@@ -160,10 +162,10 @@ impl StoredState {
 
     /// Resumes the clock from its reserved time, regardless of the machine's clock.
     pub(crate) fn resumed_clock(&self, rules: Rules) -> Clock {
-        Clock::resume(match rules.broken(Mutant::ClockNotReserved) {
-            true => Hlc::ZERO,
-            false => self.clock,
-        })
+        if rules.broken(Mutant::ClockNotReserved) {
+            return Clock::resume(Hlc::ZERO);
+        }
+        Clock::resume(self.clock)
     }
 
     pub(crate) fn load(

@@ -209,9 +209,9 @@ impl Replica {
                 }
             }
         };
-        match self.rules.broken(Mutant::SnapshotEndsLate) {
-            true => progress.ends = ends_of(&page.ends),
-            false => progress.meet(&page.ends),
+        progress.meet(&page.ends);
+        if self.rules.broken(Mutant::SnapshotEndsLate) {
+            progress.ends = ends_of(&page.ends);
         }
         progress.from = Some((from, turn.now.monotonic));
         progress.retired = progress.retired.min(page.retired);

@@ -30,16 +30,15 @@ impl Replica {
             let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
             // Shards replicate independently, so the loss begins where the shard that is furthest behind ends.
             let closed = alone.map(|(_, told)| told.closed);
-            let from = match self.rules.broken(Mutant::GapFromNewestShard) {
-                true => closed.max()?,
-                false => closed.min()?,
-            };
+            let mut from = closed.clone().min()?;
+            if self.rules.broken(Mutant::GapFromNewestShard) {
+                from = closed.max()?;
+            }
             let to = self.clock.tick(turn.now);
-            let is_told = !self.rules.broken(Mutant::LossUntold);
-            votes.gap = Some(Gap {
-                from: if is_told { from } else { to },
-                to,
-            });
+            if self.rules.broken(Mutant::LossUntold) {
+                from = to;
+            }
+            votes.gap = Some(Gap { from, to });
         }
         votes.gap
     }
