@@ -3,6 +3,9 @@
 //! A replica's rows, its *eventual view*, are the merge of all log entries that it has applied, either one at a time or
 //! by copying another replica's rows.
 
+#[cfg(feature = "mutants")]
+mod mutants;
+
 use bytes::Bytes;
 
 use crate::clock::Hlc;
@@ -33,17 +36,6 @@ pub struct Change {
     pub state: State,
     /// The chosen ballot whose value this is, or [`Ballot::ZERO`] for an eventual write.
     pub chosen: Ballot,
-}
-
-impl Change {
-    /// The same change with another timestamp. Only mutants call it.
-    pub(crate) fn stamped(&self, hlc: Hlc) -> Change {
-        let mut change = self.clone();
-        if let State::Register(register) = &mut change.state {
-            register.marker.hlc = hlc;
-        }
-        change
-    }
 }
 
 /// One entry of an origin's log in one shard. Its ID, the dot, is part of its storage key.
@@ -141,16 +133,13 @@ impl Record {
             };
             return (record, true);
         };
-        let changed = match (&mut record.state, &change.state) {
-            (State::Counter(mine), State::Counter(theirs))
-                if rules.broken(Mutant::AdditiveCounterEntries)
-                    && change.chosen == Ballot::ZERO =>
-            {
-                mine.add_totals(theirs);
-                true
-            }
-            (state, incoming) => state.merge(incoming),
-        };
+        #[cfg(feature = "mutants")]
+        if rules.broken(Mutant::AdditiveCounterEntries) && record.add_counter(region, entry, change)
+        {
+            return (record, true);
+        }
+        let changed = record.state.merge(&change.state);
+        #[cfg(feature = "mutants")]
         if let State::Element(element) = &mut record.state
             && rules.broken(Mutant::RemovalForgotten)
         {

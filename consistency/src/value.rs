@@ -48,6 +48,8 @@ mod chains;
 mod counter;
 mod distinct;
 mod expiring;
+#[cfg(feature = "mutants")]
+mod mutants;
 mod quota;
 mod restore;
 mod siblings;
@@ -430,18 +432,6 @@ impl Element {
                 .removed_strong
                 .max(self.strong_add.map_or(0, |dot| dot.0)),
             ..Element::default()
-        }
-    }
-
-    /// Forgets which adds were removed. Only mutants call it.
-    pub(crate) fn forget_removed(&mut self) {
-        (self.removed, self.removed_strong) = (VClock::default(), 0);
-    }
-
-    /// Removes the next adds of each origin, too. Only mutants call it.
-    pub(crate) fn remove_unseen(&mut self) {
-        for (_, seq) in self.removed.dots.iter_mut() {
-            *seq += 1_000;
         }
     }
 

@@ -13,6 +13,9 @@
 //! writer. The read is proposed like a write if a response names a higher chosen ballot, or has eventual writes that
 //! the candidate lacks. [`Decision`] lists these cases.
 
+#[cfg(feature = "mutants")]
+mod mutants;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -106,40 +109,23 @@ impl Reading {
             || (trusts_commit && chosen >= accepted)
             || rules.broken(Mutant::ReadWithoutProof);
         let behind = self.eventual().any(|e| value.lacks(&e.state));
+        #[cfg(feature = "mutants")]
+        if proven
+            && behind
+            && let Some(joined) = self.join_without_proposal(&value, rules)
+        {
+            return Decision::Chosen(accepted, Arc::new(joined));
+        }
         match (proven, behind) {
             (true, false) => Decision::Chosen(accepted, value),
             (false, false) => Decision::Resend(accepted, value),
-            (true, true) => self.with_eventual(accepted, value, rules),
             // Resending would not add the eventual state, and a read must return everything that its quorum has.
-            (false, true) => Decision::Absorb,
+            (_, true) => Decision::Absorb,
         }
     }
 
     fn eventual(&self) -> impl Iterator<Item = &Eventual> {
         self.answers.values().filter_map(|a| a.eventual.as_ref())
-    }
-
-    /// Decides the read when the proven value lacks some of the quorum's eventual state, and so cannot be returned
-    /// unchanged.
-    fn with_eventual(&self, ballot: Ballot, value: Arc<StrongValue>, rules: Rules) -> Decision {
-        let agreed = self.answers.values().all(|a| {
-            let first = self
-                .answers
-                .values()
-                .next()
-                .and_then(|f| f.eventual.as_ref());
-            a.eventual.as_ref().map(|e| &e.state) == first.map(|e| &e.state)
-        });
-        let joins = rules.broken(Mutant::StrongReadJoinsEventual)
-            || (rules.broken(Mutant::QuorumEqualityInsteadOfAbsorption) && agreed);
-        if joins {
-            let mut joined = value.as_ref().clone();
-            for e in self.eventual() {
-                joined.absorb(&e.state, &e.context, rules);
-            }
-            return Decision::Chosen(ballot, Arc::new(joined));
-        }
-        Decision::Absorb
     }
 }
 

@@ -15,6 +15,8 @@
 
 mod expiring;
 mod last_version;
+#[cfg(feature = "mutants")]
+mod mutants;
 pub(crate) mod request_ids;
 
 use std::collections::BTreeMap;
@@ -320,7 +322,10 @@ impl StrongValue {
 
     fn apply(&mut self, operation: &Operation, index: u16, place: Place) -> Outcome {
         if operation.action == Action::Read {
-            self.restamp(index, place);
+            #[cfg(feature = "mutants")]
+            if place.rules.broken(Mutant::ReadsRestamp) {
+                self.restamp(index, place);
+            }
             return Outcome::Read;
         }
         if let Some(id) = operation.request
@@ -342,7 +347,10 @@ impl StrongValue {
             _ => true,
         };
         if !holds {
-            self.restamp(index, place);
+            #[cfg(feature = "mutants")]
+            if place.rules.broken(Mutant::ReadsRestamp) {
+                self.restamp(index, place);
+            }
             let etag = self.etag_at(place.hlc);
             return Outcome::ConditionFailed { etag };
         }
@@ -367,23 +375,6 @@ impl StrongValue {
         Outcome::Done {
             etag: self.etag(),
             total: total.unwrap_or(0),
-        }
-    }
-
-    /// Gives the register a new stamp on a read or a failed condition. This is a bug, so only a mutant does it.
-    fn restamp(&mut self, index: u16, place: Place) {
-        if !place.rules.broken(Mutant::ReadsRestamp) {
-            return;
-        }
-        let strong_version = self.next_version(index, place.rules);
-        if let Some(State::Register(register)) = &mut self.state {
-            let tag = Tag::Strong(place.ballot, index);
-            let hlc = place.hlc;
-            register.marker = Stamp {
-                strong_version,
-                hlc,
-                tag,
-            };
         }
     }
 

@@ -90,6 +90,8 @@ pub(super) mod anti_entropy;
 pub(super) mod append;
 mod apply;
 pub(super) mod history;
+#[cfg(feature = "mutants")]
+mod mutants;
 mod origin;
 pub(super) mod relay;
 pub(super) mod shipping;

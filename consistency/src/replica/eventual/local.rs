@@ -368,11 +368,11 @@ impl Replica {
         let Some(State::Element(element)) = before else {
             return Element::default();
         };
-        let mut removal = element.remove_observed();
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::RemovesUnseen) {
-            removal.remove_unseen();
+            return element.remove_unseen();
         }
-        removal
+        element.remove_observed()
     }
 
     /// Whether a delete of a counter writes a reset. Until all nodes can read resets, it subtracts the observed value.

@@ -220,9 +220,8 @@ impl Replica {
             self.record_conflict_loser(turn, &change.row, &before.state, &change.state);
         }
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
-        let late = region != self.me.region && self.rules.broken(Mutant::StampedAtReceipt);
-        let stamped = late.then(|| change.stamped(self.clock.last()));
-        let change = stamped.as_ref().unwrap_or(change);
+        #[cfg(feature = "mutants")]
+        let change: &Change = &self.mutate_change(region, change);
         let (record, changed) = Record::apply(before, region, entry, change, self.rules);
         if change.chosen > Ballot::ZERO {
             self.strong.note_chosen(&change.row, change.chosen);

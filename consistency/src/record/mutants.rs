@@ -1,0 +1,23 @@
+//! The wrong implementations of rows that [mutants](crate::mutants) use.
+
+use super::{Change, Entry, Record};
+use crate::key::RegionId;
+use crate::value::State;
+use crate::version::Ballot;
+
+impl Record {
+    /// Applies an eventual counter change by adding its totals instead of merging them. Returns `false` for any other change.
+    pub(super) fn add_counter(&mut self, region: RegionId, entry: &Entry, change: &Change) -> bool {
+        let (State::Counter(mine), State::Counter(theirs)) = (&mut self.state, &change.state)
+        else {
+            return false;
+        };
+        if change.chosen != Ballot::ZERO {
+            return false;
+        }
+        mine.add_totals(theirs);
+        self.touched.raise(region, entry.hlc);
+        self.deps.join(&entry.deps);
+        true
+    }
+}

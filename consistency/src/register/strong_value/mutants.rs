@@ -1,0 +1,21 @@
+//! The wrong implementations of strong operations that [mutants](crate::mutants) use.
+
+use super::{Place, StrongValue};
+use crate::value::State;
+use crate::version::{Stamp, Tag};
+
+impl StrongValue {
+    /// Gives the register a new stamp on a read or a failed condition.
+    pub(super) fn restamp(&mut self, index: u16, place: Place) {
+        let strong_version = self.next_version(index, place.rules);
+        if let Some(State::Register(register)) = &mut self.state {
+            let tag = Tag::Strong(place.ballot, index);
+            let hlc = place.hlc;
+            register.marker = Stamp {
+                strong_version,
+                hlc,
+                tag,
+            };
+        }
+    }
+}

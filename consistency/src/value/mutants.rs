@@ -1,0 +1,21 @@
+//! The wrong implementations of set elements that [mutants](crate::mutants) use.
+
+use crdts::VClock;
+
+use super::Element;
+
+impl Element {
+    /// Forgets which adds were removed.
+    pub(crate) fn forget_removed(&mut self) {
+        (self.removed, self.removed_strong) = (VClock::default(), 0);
+    }
+
+    /// A change that removes the observed adds, and also the next adds of each origin.
+    pub(crate) fn remove_unseen(&self) -> Element {
+        let mut removal = self.remove_observed();
+        for seq in removal.removed.dots.values_mut() {
+            *seq += 1_000;
+        }
+        removal
+    }
+}
