@@ -81,6 +81,8 @@ pub(super) mod delegation;
 pub(super) mod dependencies;
 pub(super) mod group;
 pub(super) mod kept;
+#[cfg(feature = "mutants")]
+mod mutants;
 pub(super) mod reach;
 pub(super) mod read;
 pub(super) mod recovery;
@@ -107,6 +109,7 @@ pub(super) struct StrongState {
     dependencies: dependencies::Dependencies,
     tables: stored::StoredTables,
     /// Promises that were answered without being written. Only a mutant makes any.
+    #[cfg(feature = "mutants")]
     unwritten: BTreeMap<Row, Ballot>,
 }
 

@@ -235,14 +235,6 @@ impl Replica {
             turn.store(Family::Data, change.row.as_bytes().clone(), &record);
         }
     }
-
-    /// Merges a chosen value into the eventual view without a log entry. Only mutants call it.
-    pub(crate) fn join_view(&mut self, turn: &mut Turn<'_>, change: &Change, entry: &Entry) {
-        if let Ok(before) = self.record(turn, &change.row) {
-            let (record, _) = Record::apply(before, self.me.region, entry, change, self.rules);
-            turn.store(Family::Data, change.row.as_bytes().clone(), &record);
-        }
-    }
 }
 
 /// Whether another region changed the row with a later timestamp than the entry's, so that neither write saw the other.

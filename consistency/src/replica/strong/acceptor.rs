@@ -13,16 +13,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::message::{Delegated, Message, Vote};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
-use crate::record::{Change, Entry, Record};
+use crate::record::Record;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
 use crate::version::{Ballot, ShardEpoch};
@@ -224,12 +221,6 @@ impl Replica {
 
     /// The acceptor's votes on a row, without the restart promise.
     fn load_stored_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
-        let unwritten = self
-            .strong
-            .unwritten
-            .get(row)
-            .copied()
-            .unwrap_or(Ballot::ZERO);
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted = self.load_accepted(turn, row)?;
@@ -242,11 +233,12 @@ impl Replica {
             Some(accepted) => (accepted.ballot, Some(accepted.value)),
             None => (Ballot::ZERO, None),
         };
+        #[cfg(feature = "mutants")]
+        let promised = promised.max(self.strong.unwritten.get(row).copied());
         Ok(Slot {
             promised: promised
                 .unwrap_or(Ballot::ZERO)
                 .max(accepted)
-                .max(unwritten)
                 .max(watermark),
             accepted,
             value,
@@ -327,11 +319,11 @@ impl Replica {
     }
 
     pub(crate) fn store_promise(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot) {
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::PromiseNotDurable) {
-            self.strong.unwritten.insert(row.clone(), ballot);
-        } else {
-            turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
+            return self.promise_in_memory(row, ballot);
         }
+        turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
     }
 
     fn on_accept(
@@ -343,9 +335,9 @@ impl Replica {
         next: Option<Ballot>,
         value: &Arc<StrongValue>,
     ) {
-        if vote.round == 0 && self.rules.broken(Mutant::ViewJoinedAtCommit) {
-            self.join_chosen(turn, &vote.row, ballot, value);
-            return;
+        #[cfg(feature = "mutants")]
+        if self.rules.broken(Mutant::ViewJoinedAtCommit) && vote.round == 0 {
+            return self.join_chosen(turn, &vote.row, ballot, value);
         }
         let mut slot = match self.load_slot(turn, &vote.row) {
             Ok(slot) => slot,
@@ -396,29 +388,10 @@ impl Replica {
                 .unsettled
                 .accepted(row, ballot, turn.now.monotonic);
         }
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::MergeAtAccept) {
             self.join_chosen(turn, row, ballot, value);
         }
-    }
-
-    /// Merges a value into the eventual view without a log entry. Only mutants call it.
-    fn join_chosen(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot, value: &StrongValue) {
-        let Some(state) = value.state.clone() else {
-            return;
-        };
-        let change = Change {
-            row: row.clone(),
-            state,
-            chosen: ballot,
-        };
-        let entry = Entry {
-            hlc: Hlc::ZERO,
-            deps: value.deps.clone(),
-            request: None,
-            changes: Vec::new(),
-            extension: Bytes::new(),
-        };
-        self.join_view(turn, &change, &entry);
     }
 
     fn on_read(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: Vote, have: Ballot) {

@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
 use crate::register::{Outcome, StrongValue};
-use crate::request::{Answer, Command, Level, Path, Reason, Receipt, Refusal, Reply};
+use crate::request::{Answer, Level, Path, Reason, Receipt, Refusal, Reply};
 use crate::session::Context;
-use crate::value::{State, Unwritable};
+use crate::value::Unwritable;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -91,39 +90,27 @@ impl Replica {
         value: &StrongValue,
         results: Vec<(JobId, Result<Reply, Refusal>)>,
     ) {
-        let reads = results.iter().all(|(id, _)| {
-            let command = self.jobs.get(id).map(|job| &job.request.command);
-            command.is_none_or(Command::is_read)
-        });
-        let skipped = match reads {
-            true => self.rules.broken(Mutant::ReadWithoutEntry),
-            false => self.rules.broken(Mutant::ReplyBeforeEntry),
-        };
+        #[cfg(feature = "mutants")]
+        if self.mutant_skips_entry(&results) {
+            return self.answer_without_entry(turn, value, results);
+        }
         // In the stage `moved`, the previous replicas finish the operations that they have started.
         let writes = |it: &Shard| {
             it.placement.servers().contains(self.me.node)
                 || it.placement.stage() == Some(Stage::Moved)
         };
-        let logs = !skipped
-            && (self.shards.get(&row.shard()).is_none_or(writes)
-                || self.rules.broken(Mutant::LogsBeforeServing));
+        let logs = self.shards.get(&row.shard()).is_none_or(writes)
+            || self.rules.broken(Mutant::LogsBeforeServing);
         let Some(state) = value.state.clone().filter(|_| logs) else {
             // A row that was never written needs no entry. A replica that does not serve yet has no clients, and leaves the entry to the
             // voters. If the rebalancing were rolled back, no session would wait for an entry in that replica's log.
-            for (id, mut result) in results {
-                if skipped {
-                    raise(&mut result, self.me.region, stamp_hlc(value.state.as_ref()));
-                }
+            for (id, result) in results {
                 self.finish(turn, id, result);
             }
             return;
         };
         self.store_all_seen(turn);
         let hlc = self.clock.tick(turn.now);
-        let named = match self.rules.broken(Mutant::TokenFromStamp) {
-            true => stamp_hlc(Some(&state)),
-            false => hlc,
-        };
         let entry = Entry {
             hlc,
             deps: value.deps.clone(),
@@ -135,10 +122,12 @@ impl Replica {
             }],
             extension: Bytes::new(),
         };
+        #[cfg(feature = "mutants")]
+        let hlc = self.mutate_token_time(hlc, value);
         let waiting = results
             .into_iter()
             .map(|(job, mut result)| {
-                raise(&mut result, self.me.region, named);
+                raise(&mut result, self.me.region, hlc);
                 PendingReply {
                     job,
                     ack_regions: 0,
@@ -183,12 +172,5 @@ fn answer(
         Outcome::Overflow => Err(overflow(crate::value::Overflow)),
         Outcome::TooManySiblings => Err(unwritable(Unwritable::TooMany)),
         Outcome::BundleFull => Err(bundle_full()),
-    }
-}
-
-fn stamp_hlc(state: Option<&State>) -> Hlc {
-    match state {
-        Some(State::Register(register)) => register.marker.hlc,
-        _ => Hlc::ZERO,
     }
 }

@@ -26,7 +26,6 @@ use crate::limits::{
     HANDED_MAX, OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNERS_MAX,
 };
 use crate::message::{Message, Vote};
-use crate::mutants::Mutant;
 use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
 use crate::version::Ballot;
@@ -489,19 +488,6 @@ impl Replica {
         let rows = self.strong.coordinators.iter().filter(some);
         for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
             self.reclaim_batches(turn, &row, Some(node));
-        }
-    }
-
-    /// Answers forwarded batches before their value is chosen. Only a mutant does this.
-    pub(crate) fn answer_handed_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        if !self.rules.broken(Mutant::CombinedBeforeChosen) {
-            return;
-        }
-        let group = self.group(row).cloned();
-        if let Some(group) = group
-            && let GroupPhase::Accept(proposal) = &group.phase
-        {
-            self.answer_handed(turn, row, &group, proposal);
         }
     }
 }

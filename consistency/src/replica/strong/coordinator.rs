@@ -10,7 +10,6 @@
 //! delegated to each region at most once, and is not delegated again after the coordinator has backed off from a higher
 //! ballot.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Hlc;
@@ -26,9 +25,8 @@ use crate::quorum::Tally;
 use crate::register::batch::recalls_any;
 use crate::register::proposer::Eventual;
 use crate::register::strong_value::Place;
-use crate::register::{Action, Along, Attempt, Batch, Operation, Outcome, Promise, StrongValue};
+use crate::register::{Action, Along, Attempt, Batch, Operation, Promise, StrongValue};
 use crate::request::{Command, Level, Path, Reason, Request};
-use crate::session::Context;
 use crate::topology::{Topology, ValueType};
 use crate::version::Ballot;
 
@@ -36,7 +34,6 @@ use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
 use crate::replica::strong::StrongState;
-use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::strong::kept::ProposalStart;
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
@@ -80,6 +77,7 @@ impl Replica {
             self.finish(turn, id, Err(refusal));
             return;
         }
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::CasFalseFromCache) && self.cas_false_from_cache(turn, id, &row)
         {
             return;
@@ -92,23 +90,6 @@ impl Replica {
         } else {
             self.enqueue(turn, id, row);
         }
-    }
-
-    /// Rejects a compare-and-set if it would fail against the local slot. Only a mutant calls it.
-    fn cas_false_from_cache(&mut self, turn: &mut Turn<'_>, id: JobId, row: &Row) -> bool {
-        let Some(Command::CompareAndSet(_, expect, _)) =
-            self.jobs.get(&id).map(|job| job.request.command.clone())
-        else {
-            return false;
-        };
-        let slot = self.load_slot(turn, row).unwrap_or_default();
-        let now = self.clock.moment(turn.now);
-        let Some(value) = slot.value.filter(|value| !value.meets(&expect, now)) else {
-            return false;
-        };
-        let refusal = condition_failed(value.etag(), Context::new());
-        self.finish(turn, id, Err(refusal));
-        true
     }
 
     /// Adds an operation to its row's queue. Rejects it if this region could not log the outcome, or if the queue is full.
@@ -442,21 +423,14 @@ impl Replica {
         }
         base.absorb_all(&batches, self.rules);
         let place = self.place(turn, row, ballot);
-        let after_prepare = self.rules.broken(Mutant::CasFalseAfterPrepare) && !base.settled;
-        let second = self.second_proposal(row, &base, place);
+        #[cfg(feature = "mutants")]
+        let mutation = self.proposal_mutation(row, &base, place);
         let Some(group) = self.group_mut(row) else {
             return;
         };
         note_group(turn, &base.value, &batches);
         let absorbed = base.absorbed;
-        let (value, mut outcomes) = base.propose(&batches, place);
-        if let Some((_, job, outcome)) = &second {
-            group.jobs.push(*job);
-            outcomes.push(outcome.clone());
-        }
-        let failed = outcomes
-            .iter()
-            .all(|o| matches!(o, Outcome::ConditionFailed { .. }));
+        let (value, outcomes) = base.propose(&batches, place);
         group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
             value: value.clone(),
@@ -468,26 +442,29 @@ impl Replica {
             along: Some(Along::new(next)),
         });
         group.round_trips = group.round_trips.saturating_add(1);
-        if after_prepare && failed {
-            self.on_chosen(turn, row);
+        #[cfg(feature = "mutants")]
+        if self.apply_proposal_mutation(turn, row, &mutation) {
             return;
         }
         self.fix_group(row);
         let round = self.next_round_for(turn, row);
         let vote = self.vote(row, round);
-        self.answer_handed_early(turn, row);
-        for value in [Some(value), second.map(|s| s.0)].into_iter().flatten() {
-            let accept = Message::Accept {
-                vote: vote.clone(),
-                ballot,
-                value,
-                next: Some(next),
-            };
-            self.send_accept_request(turn, row, &accept);
+        #[cfg(feature = "mutants")]
+        if self.rules.broken(Mutant::CombinedBeforeChosen) {
+            self.answer_handed_early(turn, row);
         }
+        let accept = Message::Accept {
+            vote,
+            ballot,
+            value,
+            next: Some(next),
+        };
+        self.send_accept_request(turn, row, &accept);
+        #[cfg(feature = "mutants")]
+        self.send_second_proposal(turn, row, accept, mutation);
     }
 
-    fn send_accept_request(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
+    pub(super) fn send_accept_request(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
         let tried = self
             .strong
             .coordinators
@@ -565,30 +542,6 @@ impl Replica {
         }
     }
 
-    /// Builds a second value for the same ballot. Only a mutant does this.
-    fn second_proposal(
-        &mut self,
-        row: &Row,
-        base: &crate::register::Base,
-        place: Place,
-    ) -> Option<(Arc<StrongValue>, JobId, Outcome)> {
-        if !self.rules.broken(Mutant::DoubleBallot) {
-            return None;
-        }
-        let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
-        let request = &self.jobs.get(&id)?.request;
-        let operation = operation_of(&self.topology, request, self.resets_counters())?;
-        let batch = Batch {
-            proposer: place.ballot.origin,
-            group: place.ballot.n,
-            oldest: place.ballot.n,
-            operations: vec![operation],
-            eventual: None,
-        };
-        let (value, mut outcomes) = base.clone().propose(&[batch], place);
-        Some((value, id, outcomes.pop()?))
-    }
-
     /// Counts an acceptance of this coordinator's proposal.
     pub(crate) fn on_proposal_accepted(
         &mut self,
@@ -598,7 +551,6 @@ impl Replica {
         ballot: Ballot,
         along: bool,
     ) {
-        let (rules, here) = (self.rules, self.me.region);
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
@@ -614,12 +566,9 @@ impl Replica {
         if let Some(next) = proposal.along.as_mut().filter(|_| along) {
             next.count(from);
         }
-        if rules.broken(Mutant::RelayCountsForAll) {
-            let region = voters.region_of(from).filter(|region| *region != here);
-            let others = region.and_then(|region| voters.regions().get(&region));
-            for node in others.into_iter().flatten() {
-                proposal.votes.count(*node);
-            }
+        #[cfg(feature = "mutants")]
+        if self.rules.broken(Mutant::RelayCountsForAll) {
+            super::mutants::count_remote_region(&mut proposal.votes, voters, from, self.me.region);
         }
         if proposal.votes.reached(voters) {
             self.on_chosen(turn, row);
@@ -661,16 +610,9 @@ impl Replica {
                 self.answer_with_entry(turn, row, proposal.ballot, &proposal.value, results);
             }
             self.answer_handed(turn, row, group, proposal);
+            #[cfg(feature = "mutants")]
             if self.rules.broken(Mutant::ViewJoinedAtCommit) {
-                let vote = self.vote(row, 0);
-                let (ballot, value) = (proposal.ballot, proposal.value.clone());
-                let accept = Message::Accept {
-                    vote,
-                    ballot,
-                    value,
-                    next: None,
-                };
-                self.send_to_voters(turn, row.shard(), &accept);
+                self.broadcast_chosen(turn, row, proposal);
             }
         }
     }
@@ -791,7 +733,11 @@ fn payload(command: &Command) -> usize {
 }
 
 /// The strong operation of a request. `resets` selects how a counter is deleted.
-fn operation_of(topology: &Topology, request: &Request, resets: bool) -> Option<Operation> {
+pub(super) fn operation_of(
+    topology: &Topology,
+    request: &Request,
+    resets: bool,
+) -> Option<Operation> {
     let action = match &request.command {
         Command::Get(_) => Action::Read,
         Command::Put(_, value) => Action::Put(value.clone()),

@@ -182,12 +182,14 @@ impl Replica {
         if !reuses || slot.promised != ballot {
             slot.prepare(ballot).ok()?;
         }
+        let promise = promise_of(slot, record);
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::ShippedPromiseNotDurable) {
-            self.strong.unwritten.insert(row.clone(), ballot);
-        } else {
-            turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
+            self.promise_in_memory(row, ballot);
+            return Some((promise, batches));
         }
-        Some((promise_of(slot, record), batches))
+        turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
+        Some((promise, batches))
     }
 
     /// Adds this node's promise to a delegated batch. Executes the batch if that completes a quorum, and otherwise forwards it.

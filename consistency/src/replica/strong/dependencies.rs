@@ -229,6 +229,7 @@ impl StrongState {
             unsettled: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),
             tables: Default::default(),
+            #[cfg(feature = "mutants")]
             unwritten: Default::default(),
         }
     }

@@ -1,0 +1,256 @@
+//! The wrong implementations of the coordinator and the acceptor that [mutants](crate::mutants) use.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::key::{NodeId, RegionId, Row};
+use crate::message::Message;
+use crate::mutants::Mutant;
+use crate::port::Family;
+use crate::quorum::{Tally, Voters};
+use crate::record::{Change, Entry, Record};
+use crate::register::strong_value::Place;
+use crate::register::{Base, Batch, Outcome, StrongValue};
+use crate::request::{Command, Refusal, Reply};
+use crate::session::Context;
+use crate::value::State;
+use crate::version::Ballot;
+
+use crate::replica::Replica;
+use crate::replica::pending::JobId;
+use crate::replica::replies::raise;
+use crate::replica::step::Turn;
+use crate::replica::strong::answer::condition_failed;
+use crate::replica::strong::coordinator::operation_of;
+use crate::replica::strong::group::{GroupPhase, GroupProposal};
+
+/// The changes that a mutant makes to one proposal.
+pub(super) struct ProposalMutation {
+    /// Whether a batch of failed conditions is answered without the accept phase.
+    skips_accept: bool,
+    /// A second value for the same ballot, with its request and that request's outcome.
+    second: Option<(Arc<StrongValue>, JobId, Outcome)>,
+}
+
+/// The coordinator.
+impl Replica {
+    /// Rejects a compare-and-set if it would fail against the local slot.
+    pub(super) fn cas_false_from_cache(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: JobId,
+        row: &Row,
+    ) -> bool {
+        let Some(Command::CompareAndSet(_, expect, _)) =
+            self.jobs.get(&id).map(|job| job.request.command.clone())
+        else {
+            return false;
+        };
+        let slot = self.load_slot(turn, row).unwrap_or_default();
+        let now = self.clock.moment(turn.now);
+        let Some(value) = slot.value.filter(|value| !value.meets(&expect, now)) else {
+            return false;
+        };
+        let refusal = condition_failed(value.etag(), Context::new());
+        self.finish(turn, id, Err(refusal));
+        true
+    }
+
+    /// Prepares the mutation of a proposal. Call it before the batches are applied to `base`.
+    pub(super) fn proposal_mutation(
+        &mut self,
+        row: &Row,
+        base: &Base,
+        place: Place,
+    ) -> ProposalMutation {
+        ProposalMutation {
+            skips_accept: self.rules.broken(Mutant::CasFalseAfterPrepare) && !base.settled,
+            second: self.second_proposal(row, base, place),
+        }
+    }
+
+    /// Builds a second value for the same ballot.
+    fn second_proposal(
+        &mut self,
+        row: &Row,
+        base: &Base,
+        place: Place,
+    ) -> Option<(Arc<StrongValue>, JobId, Outcome)> {
+        if !self.rules.broken(Mutant::DoubleBallot) {
+            return None;
+        }
+        let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
+        let request = &self.jobs.get(&id)?.request;
+        let operation = operation_of(&self.topology, request, self.resets_counters())?;
+        let batch = Batch {
+            proposer: place.ballot.origin,
+            group: place.ballot.n,
+            oldest: place.ballot.n,
+            operations: vec![operation],
+            eventual: None,
+        };
+        let (value, mut outcomes) = base.clone().propose(&[batch], place);
+        Some((value, id, outcomes.pop()?))
+    }
+
+    /// Applies a mutation to the row's proposal before the proposal is sent. Returns whether that has ended the batch.
+    pub(super) fn apply_proposal_mutation(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        mutation: &ProposalMutation,
+    ) -> bool {
+        let Some(group) = self.group_mut(row) else {
+            return false;
+        };
+        let GroupPhase::Accept(proposal) = &mut group.phase else {
+            return false;
+        };
+        if let Some((_, job, outcome)) = &mutation.second {
+            group.jobs.push(*job);
+            proposal.outcomes.push(outcome.clone());
+        }
+        let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::ConditionFailed { .. });
+        let is_done = mutation.skips_accept && proposal.outcomes.iter().all(has_failed);
+        if is_done {
+            self.on_chosen(turn, row);
+        }
+        is_done
+    }
+
+    /// Sends an accept request again with the mutation's second value, if it has one.
+    pub(super) fn send_second_proposal(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        mut accept: Message,
+        mutation: ProposalMutation,
+    ) {
+        let Some((second, ..)) = mutation.second else {
+            return;
+        };
+        if let Message::Accept { value, .. } = &mut accept {
+            *value = second;
+        }
+        self.send_accept_request(turn, row, &accept);
+    }
+
+    /// Answers forwarded batches before their value is chosen.
+    pub(super) fn answer_handed_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
+        let group = self.group(row).cloned();
+        if let Some(group) = group
+            && let GroupPhase::Accept(proposal) = &group.phase
+        {
+            self.answer_handed(turn, row, &group, proposal);
+        }
+    }
+
+    /// Sends a chosen value to all voters in round 0, which makes them call [`Replica::join_chosen`].
+    pub(super) fn broadcast_chosen(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        proposal: &GroupProposal,
+    ) {
+        let accept = Message::Accept {
+            vote: self.vote(row, 0),
+            ballot: proposal.ballot,
+            value: proposal.value.clone(),
+            next: None,
+        };
+        self.send_to_voters(turn, row.shard(), &accept);
+    }
+
+    /// Whether a mutant replies to these requests without logging the chosen value.
+    pub(super) fn mutant_skips_entry(&self, results: &[(JobId, Result<Reply, Refusal>)]) -> bool {
+        let are_reads = results.iter().all(|(id, _)| {
+            let command = self.jobs.get(id).map(|job| &job.request.command);
+            command.is_none_or(Command::is_read)
+        });
+        self.rules.broken(match are_reads {
+            true => Mutant::ReadWithoutEntry,
+            false => Mutant::ReplyBeforeEntry,
+        })
+    }
+
+    /// Replies at once, with session tokens that cover the value's stamp instead of a log entry.
+    pub(super) fn answer_without_entry(
+        &mut self,
+        turn: &mut Turn<'_>,
+        value: &StrongValue,
+        results: Vec<(JobId, Result<Reply, Refusal>)>,
+    ) {
+        for (id, mut result) in results {
+            raise(&mut result, self.me.region, stamp_hlc(value));
+            self.finish(turn, id, result);
+        }
+    }
+
+    /// Lets a mutant put the value's stamp into session tokens, instead of the time of its log entry.
+    pub(super) fn mutate_token_time(&self, hlc: Hlc, value: &StrongValue) -> Hlc {
+        if self.rules.broken(Mutant::TokenFromStamp) {
+            return stamp_hlc(value);
+        }
+        hlc
+    }
+}
+
+/// The acceptor.
+impl Replica {
+    /// Records a promise without writing it, so that a restart loses it.
+    pub(super) fn promise_in_memory(&mut self, row: &Row, ballot: Ballot) {
+        self.strong.unwritten.insert(row.clone(), ballot);
+    }
+
+    /// Merges a value into the eventual view without a log entry.
+    pub(super) fn join_chosen(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        ballot: Ballot,
+        value: &StrongValue,
+    ) {
+        let Some(state) = value.state.clone() else {
+            return;
+        };
+        let change = Change {
+            row: row.clone(),
+            state,
+            chosen: ballot,
+        };
+        let entry = Entry {
+            hlc: Hlc::ZERO,
+            deps: value.deps.clone(),
+            request: None,
+            changes: Vec::new(),
+            extension: Bytes::new(),
+        };
+        if let Ok(before) = self.record(turn, row) {
+            let (record, _) = Record::apply(before, self.me.region, &entry, &change, self.rules);
+            turn.store(Family::Data, row.as_bytes().clone(), &record);
+        }
+    }
+}
+
+/// Counts the vote of `from` for every voter of its region, unless that region is `local`.
+pub(super) fn count_remote_region(
+    votes: &mut Tally,
+    voters: &Voters,
+    from: NodeId,
+    local: RegionId,
+) {
+    let region = voters.region_of(from).filter(|region| *region != local);
+    let nodes = region.and_then(|region| voters.regions().get(&region));
+    for node in nodes.into_iter().flatten() {
+        votes.count(*node);
+    }
+}
+
+fn stamp_hlc(value: &StrongValue) -> Hlc {
+    match &value.state {
+        Some(State::Register(register)) => register.marker.hlc,
+        _ => Hlc::ZERO,
+    }
+}
