@@ -9,6 +9,9 @@
 //! During rebalancing, [`Voters`] can be *joint*: a quorum must then contain a quorum of the old replicas and a quorum
 //! of the new replicas. A [`Tally`] records which nodes have voted, and counts each node once.
 
+#[cfg(feature = "mutants")]
+mod mutants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,14 +63,6 @@ impl Voters {
         Voters {
             regions: Arc::new(regions),
             joint: Some(Arc::new([old.clone(), new.clone()])),
-        }
-    }
-
-    /// The same nodes, but with the quorums of a subset. Only mutants call it.
-    pub(crate) fn with_quorums_of(&self, some: &Voters) -> Voters {
-        Voters {
-            joint: Some(Arc::new([some.clone(), some.clone()])),
-            ..self.clone()
         }
     }
 

@@ -14,6 +14,9 @@
 //! A replica in a read-only region receives entries and serves reads below the `strong` level. It is neither a writer
 //! nor a voter, so making a region writable or read-only requires a move.
 
+#[cfg(feature = "mutants")]
+mod mutants;
+
 use super::{Moves, Stage};
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::quorum::{Committers, ReplicaSet, Voters};
@@ -120,36 +123,6 @@ impl Placement {
             both,
             regions,
         }
-    }
-
-    /// The same placement, but a region's new set commits alone from the `joint` stage on. Only a mutant calls it.
-    pub(crate) fn with_new_committers(&self) -> Placement {
-        let mut placement = self.clone();
-        for sets in &mut placement.regions {
-            if let Some(new) = &sets.new
-                && sets.committers.as_ref().is_some_and(Committers::is_joint)
-            {
-                sets.committers = Some(Committers::new([new.nodes.clone()]));
-            }
-        }
-        placement
-    }
-
-    /// The same placement, but with only the old or only the new quorums. Only mutants call it.
-    pub(crate) fn with_one_quorum(&self, old: bool) -> Placement {
-        let one = if old { &self.old } else { &self.new };
-        let mut placement = self.clone();
-        placement.both.voting = self.both.voting.with_quorums_of(&one.voting);
-        placement
-    }
-
-    /// The same placement, but read-only regions vote. Only a mutant calls it.
-    pub(crate) fn with_all_voting(&self) -> Placement {
-        let mut placement = self.clone();
-        for it in [&mut placement.old, &mut placement.new, &mut placement.both] {
-            it.voting = it.all.clone();
-        }
-        placement
     }
 
     /// The stage of the shard's move, or `None` if the shard does not move.

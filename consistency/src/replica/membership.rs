@@ -36,6 +36,8 @@
 //! 5. `membership/format1.rs`: the older protocols of stored format 1. Skip it unless a change affects upgrades.
 
 mod format1;
+#[cfg(feature = "mutants")]
+mod mutants;
 pub(super) mod reconfigure;
 pub(super) mod rejoin;
 pub(super) mod seal;

@@ -37,15 +37,6 @@ impl Topology {
         zones.sort_by_key(|zone| Reverse(zone.first().copied()));
         self.regions.insert(region, zones.concat());
     }
-
-    /// The same topology with a single zone in each region. Only a mutant calls it.
-    pub(crate) fn without_zones(&self) -> Topology {
-        let mut topology = self.clone();
-        for nodes in topology.regions.values_mut() {
-            nodes.sort_unstable();
-        }
-        topology
-    }
 }
 
 fn zones_of(nodes: &[NodeId]) -> impl Iterator<Item = &[NodeId]> {

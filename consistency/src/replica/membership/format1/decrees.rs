@@ -441,10 +441,9 @@ impl Replica {
         let same = |((_, origin), _): &(&(ShardId, Origin), &Seq)| origin.node == of;
         let held = proposal.held.iter().filter(same);
         let mut ends: Ends = held.map(|(log, end)| (*log, *end)).collect();
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::EndOfOneself) {
-            for ((shard, origin), end) in &mut ends {
-                *end = self.held_to(*shard, *origin);
-            }
+            self.replace_with_local_ends(&mut ends);
         }
         if proposal.want != RosterChange::Begin {
             return self.may_close(known, of).then(|| known.closing(of, ends));

@@ -398,10 +398,9 @@ impl Replica {
 
     /// Updates the shards that this node holds, and its roles in them, to match the configuration.
     pub(crate) fn place_shards(&mut self, turn: &mut Turn<'_>) {
-        let placed = match self.rules.broken(Mutant::ZonesIgnored) {
-            true => placed_at(self.me.node, &self.topology.without_zones(), self.moves()),
-            false => placed_at(self.me.node, &self.topology, self.moves()),
-        };
+        let placed = placed_at(self.me.node, &self.topology, self.moves());
+        #[cfg(feature = "mutants")]
+        let placed = self.mutate_placements(placed);
         let left = self
             .shards
             .keys()
@@ -412,7 +411,6 @@ impl Replica {
         }
         let (mut changed, mut added) = (Vec::new(), Vec::new());
         for (shard, placement) in placed {
-            let placement = self.apply_placement_mutants(placement);
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
                 Some(held) => held.place(shard, placement),
@@ -441,20 +439,6 @@ impl Replica {
         self.keep_rosters_of(&changed);
         self.follow_writers(turn, &changed);
         self.hide_added_shards(&added);
-    }
-
-    /// Returns the placement unchanged, unless a mutant drops one of the two quorums or lets all replicas vote.
-    fn apply_placement_mutants(&self, placement: Arc<Placement>) -> Arc<Placement> {
-        if self.rules.broken(Mutant::ReadOnlyVotes) {
-            return Arc::new(placement.with_all_voting());
-        }
-        if self.rules.broken(Mutant::CommittedByNew) {
-            return Arc::new(placement.with_new_committers());
-        }
-        match [Mutant::OnlyOld, Mutant::OnlyNew].map(|it| self.rules.broken(it)) {
-            [false, false] => placement,
-            [only_old, _] => Arc::new(placement.with_one_quorum(only_old)),
-        }
     }
 
     /// Stops holding a shard. A node that has left the cluster keeps the records, because an operator may want data that only this node

@@ -38,7 +38,8 @@ impl Replica {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
             let mut slot = self.load_slot_for_copy(turn, row, *ballot)?;
-            if self.mutant_skips(turn, vote, slot.accepted) {
+            #[cfg(feature = "mutants")]
+            if self.mutant_skips_vote(turn, vote, slot.accepted) {
                 continue;
             }
             if self.is_lost() || self.rules.broken(Mutant::TakesBelowPromises) {
@@ -66,19 +67,6 @@ impl Replica {
             }
         }
         Ok(Some(taken))
-    }
-
-    /// Whether a mutant ignores this vote. Every vote matters, because only votes contain request IDs.
-    fn mutant_skips(&self, turn: &Turn<'_>, vote: &Voted, accepted: Ballot) -> bool {
-        let is_in_row = || {
-            let record = self.record(turn, &vote.row).ok().flatten();
-            record.is_some_and(|it| it.chosen >= vote.ballot)
-        };
-        let is_stateless =
-            || vote.bare.is_none() && vote.value.as_ref().is_some_and(|it| it.state.is_none());
-        (self.rules.broken(Mutant::LoggedVoteNotRecovered) && self.is_lost() && is_in_row())
-            || (self.rules.broken(Mutant::FirstCopiedVoteKept) && accepted > Ballot::ZERO)
-            || (self.rules.broken(Mutant::StatelessVoteNotCopied) && is_stateless())
     }
 
     /// Whether an absent node may have accepted a higher ballot that does not build on this one.

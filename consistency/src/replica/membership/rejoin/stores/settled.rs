@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::eviction::Renewed;
 use crate::key::NodeId;
+#[cfg(feature = "mutants")]
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 
@@ -44,9 +45,9 @@ impl Replica {
 
     /// The nodes that this replica and all peers that share a shard with it call settled.
     pub(crate) fn settled_everywhere(&self) -> BTreeSet<NodeId> {
+        #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::EvictedSkippedUnsettled) {
-            let peers = self.peers.keys().copied();
-            return peers.filter(|it| self.is_evicted(*it)).collect();
+            return self.all_evicted_peers();
         }
         let mut settled = self.settled_here();
         for (node, peer) in &self.peers {

@@ -1,0 +1,36 @@
+//! The wrong placements that [mutants](crate::mutants) use.
+
+use super::Placement;
+use crate::quorum::Committers;
+
+impl Placement {
+    /// The same placement, but a region's new set commits alone from the `joint` stage on.
+    pub(crate) fn with_new_committers(&self) -> Placement {
+        let mut placement = self.clone();
+        for sets in &mut placement.regions {
+            if let Some(new) = &sets.new
+                && sets.committers.as_ref().is_some_and(Committers::is_joint)
+            {
+                sets.committers = Some(Committers::new([new.nodes.clone()]));
+            }
+        }
+        placement
+    }
+
+    /// The same placement, but with only the old or only the new quorums.
+    pub(crate) fn with_one_quorum(&self, old: bool) -> Placement {
+        let one = if old { &self.old } else { &self.new };
+        let mut placement = self.clone();
+        placement.both.voting = self.both.voting.with_quorums_of(&one.voting);
+        placement
+    }
+
+    /// The same placement, but read-only regions vote.
+    pub(crate) fn with_all_voting(&self) -> Placement {
+        let mut placement = self.clone();
+        for it in [&mut placement.old, &mut placement.new, &mut placement.both] {
+            it.voting = it.all.clone();
+        }
+        placement
+    }
+}

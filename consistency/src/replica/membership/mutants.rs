@@ -1,0 +1,86 @@
+//! The wrong implementations of membership that [mutants](crate::mutants) use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::configuration::Placement;
+use crate::key::{NodeId, ShardId};
+use crate::message::Voted;
+use crate::mutants::Mutant;
+use crate::roster::Ends;
+use crate::topology::Topology;
+use crate::version::Ballot;
+
+use crate::replica::Replica;
+use crate::replica::membership::reconfigure::moving::placed_at;
+use crate::replica::step::Turn;
+
+impl Replica {
+    /// Lets a mutant ignore zones, or change the voters or committers of this node's shards.
+    pub(super) fn mutate_placements(
+        &self,
+        mut placed: BTreeMap<ShardId, Arc<Placement>>,
+    ) -> BTreeMap<ShardId, Arc<Placement>> {
+        if self.rules.broken(Mutant::ZonesIgnored) {
+            return placed_at(self.me.node, &without_zones(&self.topology), self.moves());
+        }
+        for placement in placed.values_mut() {
+            if let Some(wrong) = self.wrong_placement(placement) {
+                *placement = Arc::new(wrong);
+            }
+        }
+        placed
+    }
+
+    fn wrong_placement(&self, placement: &Placement) -> Option<Placement> {
+        if self.rules.broken(Mutant::ReadOnlyVotes) {
+            return Some(placement.with_all_voting());
+        }
+        if self.rules.broken(Mutant::CommittedByNew) {
+            return Some(placement.with_new_committers());
+        }
+        let only_old = self.rules.broken(Mutant::OnlyOld);
+        (only_old || self.rules.broken(Mutant::OnlyNew))
+            .then(|| placement.with_one_quorum(only_old))
+    }
+
+    /// Whether a mutant ignores this vote. Every vote matters, because only votes contain request IDs.
+    pub(super) fn mutant_skips_vote(
+        &self,
+        turn: &Turn<'_>,
+        vote: &Voted,
+        accepted: Ballot,
+    ) -> bool {
+        let is_in_row = || {
+            let record = self.record(turn, &vote.row).ok().flatten();
+            record.is_some_and(|it| it.chosen >= vote.ballot)
+        };
+        let is_stateless =
+            || vote.bare.is_none() && vote.value.as_ref().is_some_and(|it| it.state.is_none());
+        (self.rules.broken(Mutant::LoggedVoteNotRecovered) && self.is_lost() && is_in_row())
+            || (self.rules.broken(Mutant::FirstCopiedVoteKept) && accepted > Ballot::ZERO)
+            || (self.rules.broken(Mutant::StatelessVoteNotCopied) && is_stateless())
+    }
+
+    /// Replaces the log ends that a quorum reported with this node's own ends.
+    pub(super) fn replace_with_local_ends(&self, ends: &mut Ends) {
+        for ((shard, origin), end) in ends {
+            *end = self.held_to(*shard, *origin);
+        }
+    }
+
+    /// The evicted peers, whether or not they are settled.
+    pub(super) fn all_evicted_peers(&self) -> BTreeSet<NodeId> {
+        let peers = self.peers.keys().copied();
+        peers.filter(|it| self.is_evicted(*it)).collect()
+    }
+}
+
+/// The same topology with a single zone in each region.
+fn without_zones(topology: &Topology) -> Topology {
+    let mut topology = topology.clone();
+    for nodes in topology.regions.values_mut() {
+        nodes.sort_unstable();
+    }
+    topology
+}
