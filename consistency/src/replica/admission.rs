@@ -171,7 +171,7 @@ fn check_alteration(alteration: &Alteration) -> Result<(), Refusal> {
             "an atomic write can have at most {ATOMIC_CHANGES_MAX} conditions, but this request has {count}"
         ));
     }
-    if twice(writes) || twice(conditions) {
+    if has_duplicate_names(writes) || has_duplicate_names(conditions) {
         return invalid(
             "the same register appears twice in the changes or twice in the conditions".into(),
         );
@@ -184,7 +184,7 @@ fn check_alteration(alteration: &Alteration) -> Result<(), Refusal> {
     }
 }
 
-fn twice(registers: &[(Bytes, Option<Bytes>)]) -> bool {
+fn has_duplicate_names(registers: &[(Bytes, Option<Bytes>)]) -> bool {
     let mut named = BTreeSet::new();
     !registers.iter().all(|(sort, _)| named.insert(sort))
 }

@@ -50,7 +50,7 @@ use super::pending::JobId;
 #[derive(Debug)]
 pub(super) struct EventualState {
     /// Writes that wait for other nodes' shares of a quota.
-    takers: escrow::ShareWaiters,
+    share_waiters: escrow::ShareWaiters,
     recent: retries::RecentRequests,
     spreading: spreading::QuotaSpreading,
 }
@@ -59,7 +59,7 @@ impl EventualState {
     /// Creates the state at startup. An earlier run may have accepted any request that was issued before `clock`.
     pub(super) fn new(clock: Hlc) -> EventualState {
         EventualState {
-            takers: escrow::ShareWaiters::new(),
+            share_waiters: escrow::ShareWaiters::new(),
             recent: retries::RecentRequests::new(clock),
             spreading: spreading::QuotaSpreading::default(),
         }
@@ -72,6 +72,6 @@ impl EventualState {
 
     /// Removes the state of a job that has ended.
     pub(super) fn forget(&mut self, id: JobId) {
-        self.takers.remove(&id);
+        self.share_waiters.remove(&id);
     }
 }

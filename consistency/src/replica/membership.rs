@@ -77,7 +77,7 @@ pub(super) struct Membership {
     /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
     /// Whether peers confirmed the previous start, if there was one.
-    opened_sure: bool,
+    previous_start_confirmed: bool,
     opened_newest: Hlc,
     /// Requests that wait until the node knows whether it can continue its logs.
     held_back: start::DeferredRequests,
@@ -85,7 +85,7 @@ pub(super) struct Membership {
     loss: Option<lost::LossRecovery>,
     unrecoverable: lost::unrecoverable::UnrecoverableShards,
     evicted: stores::EvictionState,
-    hearsay: format1::evictions::ReportedEvictions,
+    reported_evictions: format1::evictions::ReportedEvictions,
     rosters: format1::rosters::Rosters,
 }
 
@@ -110,13 +110,13 @@ impl Membership {
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),
             seen_by_peers: 0,
-            opened_sure: stored.sure == start::VerifiedPrefix::ALL,
+            previous_start_confirmed: stored.sure == start::VerifiedPrefix::ALL,
             opened_newest: stored.newest.min(stored.sure.newest),
             held_back: start::DeferredRequests::default(),
             loss: None,
             unrecoverable: lost::unrecoverable::UnrecoverableShards::load(reader)?,
             evicted: stores::EvictionState::default(),
-            hearsay: format1::evictions::ReportedEvictions::default(),
+            reported_evictions: format1::evictions::ReportedEvictions::default(),
             rosters: format1::rosters::Rosters::default(),
         })
     }

@@ -330,7 +330,7 @@ impl Peer {
     }
 
     /// Merges another node's record of this peer. Returns whether the local record changed.
-    pub(crate) fn see(&mut self, told: Seen) -> bool {
+    pub(crate) fn merge_seen(&mut self, told: Seen) -> bool {
         let before = self.seen();
         if told.start > self.start {
             self.begin_start(told.start);
@@ -360,13 +360,13 @@ impl Peer {
     pub(crate) fn is_gone(&self, now: Duration) -> bool {
         let ms = Duration::from_millis;
         match self.up {
-            true => !self.was_heard(now, ms(REPLICA_SILENT_MS)),
+            true => !self.has_recent_message(now, ms(REPLICA_SILENT_MS)),
             false => now >= self.gone_at + ms(REPLICA_GONE_MS),
         }
     }
 
     /// Whether the peer is connected and has sent a message within the given time.
-    pub(crate) fn was_heard(&self, now: Duration, within: Duration) -> bool {
+    pub(crate) fn has_recent_message(&self, now: Duration, within: Duration) -> bool {
         self.up && self.heard_at.is_some_and(|at| now < at + within)
     }
 
@@ -411,7 +411,7 @@ impl Peer {
     }
 
     /// Sets the peer's closed timestamp in all shards, and holds it there until the peer's next heartbeat.
-    pub(crate) fn know_only(&mut self, hlc: Hlc) {
+    pub(crate) fn pin_closed_timestamp(&mut self, hlc: Hlc) {
         let fresh_at = None;
         (self.known, self.whole) = (PeerClosedTimestamp { hlc, fresh_at }, false);
         for behind in self.behind.values_mut() {
@@ -420,7 +420,7 @@ impl Peer {
     }
 
     /// Lowers the peer's closed timestamp to at most `hlc` in all shards.
-    pub(crate) fn know_at_most(&mut self, hlc: Hlc) {
+    pub(crate) fn cap_closed_timestamp(&mut self, hlc: Hlc) {
         let behind = self.behind.values_mut().map(|it| &mut it.known);
         for known in behind.chain([&mut self.known]).filter(|it| it.hlc > hlc) {
             *known = PeerClosedTimestamp {
@@ -432,7 +432,7 @@ impl Peer {
 
     /// Discards the log positions that the peer has announced, so that it must list all its logs again.
     pub(crate) fn forget_stated(&mut self) {
-        self.know_only(self.known_everywhere());
+        self.pin_closed_timestamp(self.known_everywhere());
         self.behind.clear();
         self.last_ping = None;
     }
@@ -448,10 +448,15 @@ impl Peer {
         self.stated.forget();
     }
 
-    /// Records a sent heartbeat. For a partial heartbeat, `goes_on` is the cursor at which the next one must continue.
-    pub(crate) fn sent_ping(&mut self, ping: u64, goes_on: Option<StatementCursor>, now: Duration) {
+    /// Records a sent heartbeat. For a partial heartbeat, `continues_at` is the cursor at which the next one must continue.
+    pub(crate) fn sent_ping(
+        &mut self,
+        ping: u64,
+        continues_at: Option<StatementCursor>,
+        now: Duration,
+    ) {
         self.pinged = ping;
-        if let Some(next) = goes_on {
+        if let Some(next) = continues_at {
             self.stated.sent_part(ping, next);
         }
         self.pushed = 0;
@@ -478,7 +483,7 @@ impl Peer {
     }
 
     /// Records a processed heartbeat. Each entry that it announced is now either present or tracked as missing.
-    pub(crate) fn believe(&mut self, ping: u64, whole: bool, now: Duration) {
+    pub(crate) fn record_heartbeat(&mut self, ping: u64, whole: bool, now: Duration) {
         self.last_ping = Some((ping, now));
         self.whole = whole;
         self.followed = 0;

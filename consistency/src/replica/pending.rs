@@ -134,7 +134,7 @@ impl Replica {
                 if self.mark_losses(&job, &mut result) {
                     turn.note(Note::SessionLost);
                 }
-                self.name_stage(&job, &mut result);
+                self.set_token_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
                 // A read waits for the sync if it saw this step's own writes, as a resumed session can. An error for a

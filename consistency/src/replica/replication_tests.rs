@@ -764,7 +764,7 @@ fn finished_requests_leave_no_timer() {
     assert_eq!(bench.replica.sessions.waiting(), 1);
     assert_eq!(bench.replica.waited_for(), [row(1, 0).shard()]);
     bench.feed(Event::Cancelled { id });
-    assert!(!bench.replica.somebody_waits());
+    assert!(!bench.replica.has_waiting_requests());
     let left: Vec<_> = bench
         .replica
         .timers
@@ -789,7 +789,7 @@ fn expired_session_read_stops_waiting() {
     let id = bench.ask(Command::Get(row(1, 0)), Level::Session, seen, 0);
     bench.wait(6000);
     assert!(bench.replies[&id].is_err());
-    assert!(!bench.replica.somebody_waits());
+    assert!(!bench.replica.has_waiting_requests());
 }
 
 /// Starts a session read and waits until it is forwarded. Returns the operation, the receiving node and the request's number.

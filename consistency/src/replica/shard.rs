@@ -245,7 +245,7 @@ impl Shard {
     }
 
     /// Records the newest roster of one of the shard's replica sets.
-    pub(crate) fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
+    pub(crate) fn record_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         let set = roster.set();
         self.rosters.retain(|it| !set.keeps(it));
         self.rosters.push(roster.clone());

@@ -64,8 +64,9 @@ pub(crate) fn read_page(
     let (mut key_from, mut spare) = (0, room);
     turn.scan(family, &from, &to, &mut |key, value| {
         let bytes = key.len() + value.len();
-        let goes_on = |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
-        if !records.last().is_some_and(goes_on) {
+        let is_same_partition =
+            |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
+        if !records.last().is_some_and(is_same_partition) {
             key_from = records.len();
         }
         if room == 0 {

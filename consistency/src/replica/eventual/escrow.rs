@@ -217,7 +217,7 @@ impl Replica {
             wanted: (row, amount),
             asked_at: turn.now.monotonic,
         };
-        self.eventual.takers.insert(id, taker);
+        self.eventual.share_waiters.insert(id, taker);
         Ok(())
     }
 
@@ -235,8 +235,8 @@ impl Replica {
 
     /// Whether a write on this node is waiting for shares of a quota.
     pub(super) fn is_collecting_shares(&self, row: &Row) -> bool {
-        let mut takers = self.eventual.takers.values();
-        takers.any(|taker| taker.wanted.0 == *row)
+        let mut share_waiters = self.eventual.share_waiters.values();
+        share_waiters.any(|taker| taker.wanted.0 == *row)
     }
 
     /// Resumes the waiting writes that can now succeed or fail, or whose request for shares is overdue. `shard` is the shard
@@ -244,7 +244,7 @@ impl Replica {
     pub(crate) fn resume_share_waiters(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
         let again = Duration::from_millis(SHARES_AGAIN_MS);
         let mut ready = Vec::new();
-        for (id, taker) in &self.eventual.takers {
+        for (id, taker) in &self.eventual.share_waiters {
             let (row, amount) = &taker.wanted;
             if shard.is_some_and(|shard| shard != row.shard()) {
                 continue;
@@ -259,7 +259,7 @@ impl Replica {
             }
         }
         for id in ready {
-            self.eventual.takers.remove(&id);
+            self.eventual.share_waiters.remove(&id);
             turn.emit(InternalEvent::Ready(id));
         }
     }

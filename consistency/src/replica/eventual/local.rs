@@ -270,7 +270,7 @@ impl Replica {
         let state = self.local_change(request, before, dot, hlc)?;
         let state = match &request.command {
             Command::Merge(_, cluster, _) if *cluster == self.topology.cluster => {
-                self.merged_at_home(row, record.as_ref(), state, dot)
+                self.merge_from_same_cluster(row, record.as_ref(), state, dot)
             }
             _ => state,
         };

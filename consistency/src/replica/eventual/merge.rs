@@ -102,7 +102,7 @@ impl Replica {
     /// restore the writes that they deleted. A write that they did not cover counts as a new write, with a version above the
     /// tombstones and below all newer writes. A write from an outdated store (`membership/rejoin/stores`) takes the dot of the
     /// merging entry, because no replica will ever apply its original entry.
-    pub(crate) fn merged_at_home(
+    pub(crate) fn merge_from_same_cluster(
         &self,
         row: &Row,
         record: Option<&Record>,
@@ -136,12 +136,12 @@ impl Replica {
                 }
                 State::Register(register)
             }
-            State::Element(element) => self.element_at_home(shard, record, element, dot),
+            State::Element(element) => self.element_from_same_cluster(shard, record, element, dot),
             state => state,
         }
     }
 
-    fn element_at_home(
+    fn element_from_same_cluster(
         &self,
         shard: ShardId,
         record: Option<&Record>,
@@ -150,7 +150,7 @@ impl Replica {
     ) -> State {
         let held = self.shards.get(&shard);
         let applied = |dot: Dot| held.is_some_and(|held| held.applied(dot.origin) >= dot.seq);
-        let late = |dot: Dot| self.came_late(shard, dot);
+        let late = |dot: Dot| self.is_late_entry(shard, dot);
         let added = element.adds().any(late);
         // The new add replaces this node's earlier adds, so it must not expire before them.
         let stored = record.map(|it| &it.state).filter(|it| it.present());

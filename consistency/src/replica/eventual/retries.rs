@@ -114,7 +114,7 @@ impl RecentRequests {
     }
 
     /// Makes `unconfirmed_watermark` permanent after recovery, so that lost requests are treated like evicted ones.
-    pub(crate) fn end_doubt(&mut self) {
+    pub(crate) fn confirm_watermark(&mut self) {
         self.watermark = self.watermark.max(self.unconfirmed_watermark);
     }
 
@@ -206,7 +206,7 @@ impl RecentRequests {
     }
 
     /// Looks up whether a request was accepted before. A request that was issued before `watermark` may have been evicted.
-    fn past(&self, id: RequestId, row: &Row, watermark: Hlc) -> RetryStatus {
+    fn status_of(&self, id: RequestId, row: &Row, watermark: Hlc) -> RetryStatus {
         match self.answers.get(&(id.session, row.clone())) {
             Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
                 Some((dot, answer, context)) => RetryStatus::Here(dot, answer, context),
@@ -259,10 +259,10 @@ impl Replica {
         let why = match self
             .eventual
             .recent
-            .past(name, row, self.recall_watermark(request))
+            .status_of(name, row, self.recall_watermark(request))
         {
             RetryStatus::Here(..) if has_left && !self.rules.broken(Mutant::LeaverDisowns) => {
-                TAKEN_HERE
+                ACCEPTED_HERE
             }
             RetryStatus::New | RetryStatus::Here(..) => return false,
             RetryStatus::Overtaken => OVERTAKEN,
@@ -274,7 +274,7 @@ impl Replica {
 
     /// Prepares an eventual or session write for forwarding to a node that has not seen it. That node cannot check for earlier attempts, so
     /// this node must confirm that the request is new. Later requests of the session may have been accepted while this one waited.
-    pub(crate) fn vouch_for(
+    pub(crate) fn prepare_forwarded_write(
         &mut self,
         turn: &Turn<'_>,
         request: &mut Request,
@@ -288,10 +288,10 @@ impl Replica {
         match self
             .eventual
             .recent
-            .past(id, row, self.recall_watermark(request))
+            .status_of(id, row, self.recall_watermark(request))
         {
             RetryStatus::New | RetryStatus::Overtaken => {}
-            RetryStatus::Here(..) => return Err(unknown(TAKEN_HERE)),
+            RetryStatus::Here(..) => return Err(unknown(ACCEPTED_HERE)),
             RetryStatus::Unclear(why) => return Err(unknown(why)),
         }
         self.eventual.recent.remember_elsewhere(row.clone(), id);
@@ -345,7 +345,7 @@ impl Replica {
         match self
             .eventual
             .recent
-            .past(id, row, self.recall_watermark(request))
+            .status_of(id, row, self.recall_watermark(request))
         {
             RetryStatus::New => Ok(None),
             RetryStatus::Overtaken => Err(unknown(OVERTAKEN)),
@@ -379,7 +379,7 @@ impl Replica {
     }
 }
 
-const TAKEN_HERE: &str = "this node accepted an earlier attempt of this request; read the key to check whether the write \
+const ACCEPTED_HERE: &str = "this node accepted an earlier attempt of this request; read the key to check whether the write \
     was applied";
 const OVERTAKEN: &str = "a later request from this session was already accepted";
 

@@ -30,7 +30,7 @@ use crate::replica::shard::{PendingReply, PushProgress, Shard};
 use crate::replica::step::{Turn, damaged};
 use crate::replica::{Replica, Standing};
 
-const GIVEN_UP: &str = "this node detected that it had lost data before the write was replicated within its region; read \
+const WRITE_ABANDONED: &str = "this node detected that it had lost data before the write was replicated within its region; read \
     the key on another node, and write it again if the write is missing";
 
 impl Replica {
@@ -42,7 +42,7 @@ impl Replica {
         entry: Entry,
         waiting: Vec<PendingReply>,
     ) {
-        if self.logs_nothing(shard) {
+        if self.is_append_blocked(shard) {
             self.refuse_abandoned_writes(turn, waiting);
             return;
         }
@@ -95,7 +95,7 @@ impl Replica {
         waiting: impl IntoIterator<Item = PendingReply>,
     ) {
         for waiting in waiting {
-            let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, GIVEN_UP);
+            let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, WRITE_ABANDONED);
             self.finish(turn, waiting.job, Err(refusal));
         }
     }
@@ -508,7 +508,7 @@ impl Replica {
         let seq = log.logged;
         let near = self.commits_for(shard, origin.node);
         if origin.node != self.me.node && (!near || self.may_acknowledge(shard, origin)) {
-            let continuation = self.named_term(shard, origin);
+            let continuation = self.term_for_messages(shard, origin);
             let word = Message::Acknowledge {
                 shard,
                 origin,

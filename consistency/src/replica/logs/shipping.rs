@@ -98,7 +98,7 @@ impl Replica {
     }
 
     fn send_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
-        let continuation = self.named_term(shard, origin);
+        let continuation = self.term_for_messages(shard, origin);
         for node in self.neighbours(shard) {
             if self.peers.get(&node).is_some_and(|peer| peer.up) {
                 let word = Message::Committed {

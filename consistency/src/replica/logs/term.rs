@@ -88,7 +88,7 @@ impl Replica {
     }
 
     /// The term number for `Acknowledge` and `Committed` messages about a log. It is 0 for the logs of other regions.
-    pub(super) fn named_term(&self, shard: ShardId, origin: Origin) -> u64 {
+    pub(super) fn term_for_messages(&self, shard: ShardId, origin: Origin) -> u64 {
         self.seal_of(shard, origin.node).term.n
     }
 
@@ -123,7 +123,7 @@ impl Replica {
     }
 
     /// Whether this node must not append to a shard, because it has lost data and its region has not yet decided where its logs end.
-    pub(crate) fn logs_nothing(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_append_blocked(&self, shard: ShardId) -> bool {
         self.is_lost() && self.committers(shard).is_some()
     }
 }
@@ -161,7 +161,12 @@ impl Replica {
 
     /// Returns the seal state after promising `ballot`, or `None` if a higher ballot is promised. A node that promises one
     /// of the writer's own ballots stops vouching for that writer.
-    pub(crate) fn promising(&self, shard: ShardId, writer: NodeId, ballot: Ballot) -> Option<Seal> {
+    pub(crate) fn seal_after_promise(
+        &self,
+        shard: ShardId,
+        writer: NodeId,
+        ballot: Ballot,
+    ) -> Option<Seal> {
         let seal = self.seal_of(shard, writer);
         let ends_word = ballot == term_of(writer, ballot.n)
             && writer != self.me.node
@@ -175,7 +180,7 @@ impl Replica {
 
     /// Returns the seal state after learning that a ballot was chosen. Removes the unapplied entries from lower ballots,
     /// which may be void. A majority has the valid ones.
-    pub(crate) fn knowing(
+    pub(crate) fn seal_after_choice(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
@@ -211,11 +216,11 @@ impl Replica {
             return false;
         }
         let term = term_of(writer, number & !SEALED);
-        let Some(seal) = self.promising(shard, writer, term) else {
+        let Some(seal) = self.seal_after_promise(shard, writer, term) else {
             self.refuse_seal(turn, writer, writer, term, &[shard]);
             return self.rules.broken(Mutant::OldSeals);
         };
-        let seal = self.knowing(turn, shard, writer, seal, term);
+        let seal = self.seal_after_choice(turn, shard, writer, seal, term);
         self.keep_seal(turn, shard, writer, seal);
         true
     }
@@ -260,7 +265,7 @@ impl Replica {
             ..Tail::of(*shard)
         };
         let tails = shards.iter().map(promised).collect();
-        self.say_seal(
+        self.send_seal(
             turn,
             to,
             SealAttemptId { writer, ballot },
@@ -270,7 +275,7 @@ impl Replica {
     }
 
     /// Sends a seal message, unless it covers no shard.
-    pub(crate) fn say_seal(
+    pub(crate) fn send_seal(
         &mut self,
         turn: &mut Turn<'_>,
         to: NodeId,
@@ -296,7 +301,7 @@ impl Replica {
     /// Handles a `Committed` or `Acknowledge` message. Ignores it if it comes from this region and names a different term.
     pub(crate) fn on_log_progress(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
         let is_same_term = |shard, origin, theirs, mutant| {
-            self.named_term(shard, origin) == theirs
+            self.term_for_messages(shard, origin) == theirs
                 || !self.is_near(from)
                 || self.rules.broken(mutant)
         };

@@ -33,7 +33,7 @@ pub(crate) struct TombstoneSearch {
     /// The key after which the last batch of tombstones was found, and how often that batch has been retried.
     batch: (Option<(ShardId, Bytes)>, u8),
     /// Whether votes on rows of that batch have been fixed since, which makes a retry worthwhile.
-    pub(crate) helped: bool,
+    pub(crate) votes_fixed: bool,
 }
 
 pub(crate) type DeletedRows = Vec<(Row, Record)>;
@@ -61,10 +61,10 @@ impl Replica {
         let TombstoneSearch {
             seen,
             batch: (batch, tries),
-            helped,
+            votes_fixed,
             ..
         } = &mut self.maintenance.collection.search;
-        *tries = match std::mem::take(helped) && *tries < COLLECT_TRIES_MAX {
+        *tries = match std::mem::take(votes_fixed) && *tries < COLLECT_TRIES_MAX {
             true => *tries + 1,
             false => 0,
         };

@@ -154,9 +154,9 @@ struct LeaderComparison {
     difference: Difference,
     /// The count of each symbol of the difference.
     counts: Vec<u8>,
-    /// Whether rows remain to be sent (`sending`) or received (`getting`).
+    /// Whether rows remain to be sent (`sending`) or received (`receiving`).
     sending: bool,
-    getting: bool,
+    receiving: bool,
 }
 
 /// A comparison that another replica leads.
@@ -198,8 +198,8 @@ impl Replica {
         for (node, shared) in with {
             let pair = self.maintenance.repairs.pairs.entry(node).or_default();
             pair.begin_sweep(shared.len());
-            let together = self.together(&shared).into_iter();
-            left.extend(together.map(|shards| PendingComparison {
+            let groups = self.comparison_groups(&shared).into_iter();
+            left.extend(groups.map(|shards| PendingComparison {
                 with: node,
                 shards,
                 mend,
@@ -241,7 +241,7 @@ impl Replica {
     }
 
     /// Splits shards into groups, one for each comparison.
-    fn together(&self, shards: &[ShardId]) -> Vec<Vec<ShardId>> {
+    fn comparison_groups(&self, shards: &[ShardId]) -> Vec<Vec<ShardId>> {
         let mut all: Vec<Vec<ShardId>> = Vec::new();
         let mut entries = 0;
         for shard in shards {
@@ -288,7 +288,7 @@ impl Replica {
             .filter_map(silent)
             .collect();
         for number in silent {
-            self.give_up(now, number);
+            self.abandon_comparison(now, number);
         }
         let pause = Duration::from_millis(REPAIR_PAUSE_MS);
         let due = *self.maintenance.repairs.next_at.get_or_insert(now + pause);
@@ -360,7 +360,7 @@ impl Replica {
                 difference: Difference::new(),
                 counts: Vec::new(),
                 sending: false,
-                getting: false,
+                receiving: false,
             };
             self.maintenance.repairs.led.insert(number, led);
             self.read_rows(turn, pass);
@@ -402,7 +402,7 @@ impl Replica {
     }
 
     /// Abandons a comparison in progress, and postpones it.
-    fn give_up(&mut self, now: Duration, number: u64) {
+    fn abandon_comparison(&mut self, now: Duration, number: u64) {
         if let Some(led) = self.maintenance.repairs.led.remove(&number) {
             let passes = &mut self.maintenance.repairs.passes;
             passes.retain(|pass| !(pass.led && pass.name.number == number));
@@ -454,7 +454,9 @@ impl Replica {
                 Err(damage) => {
                     match damage.key.is_empty() {
                         false => self.maintenance.repairs.passes.push_back(pass),
-                        true if pass.led => self.give_up(turn.now.monotonic, pass.name.number),
+                        true if pass.led => {
+                            self.abandon_comparison(turn.now.monotonic, pass.name.number)
+                        }
                         true => {
                             self.maintenance
                                 .repairs
@@ -555,7 +557,7 @@ impl Replica {
             }
             // A duplicate message.
             Err(Undecodable::NotNext { .. }) => {}
-            Err(_) => self.give_up(turn.now.monotonic, number),
+            Err(_) => self.abandon_comparison(turn.now.monotonic, number),
         }
     }
 
@@ -593,9 +595,9 @@ impl Replica {
         let with = name.with;
         let some = |hashes: &Option<BTreeSet<u32>>| hashes.as_ref().is_none_or(|it| !it.is_empty());
         led.sending = some(&here);
-        led.getting = some(&there);
+        led.receiving = some(&there);
         (led.ours, led.difference) = (None, Difference::new());
-        let (sending, getting) = (led.sending, led.getting);
+        let (sending, receiving) = (led.sending, led.receiving);
         let pair = self.maintenance.repairs.pairs.entry(with).or_default();
         pair.compared(shards.len(), rows);
         if sending {
@@ -608,7 +610,7 @@ impl Replica {
             let pass = Pass::led(name, &shards, PassTask::find(here), urgent);
             self.read_rows(turn, pass);
         }
-        if getting {
+        if receiving {
             let rows = there.map(|there| there.into_iter().collect());
             self.send_repair_message(turn, with, Repair::Send { number, rows });
         }
@@ -618,7 +620,7 @@ impl Replica {
     /// Ends the comparison once all differing rows have been sent and received.
     fn end_comparison_if_done(&mut self, turn: &mut Turn<'_>, number: u64) {
         let led = self.maintenance.repairs.led.get(&number);
-        if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.getting) {
+        if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.receiving) {
             self.maintenance.repairs.led.remove(&number);
             self.start_comparisons(turn);
         }
@@ -634,7 +636,7 @@ impl Replica {
     }
 
     /// The comparison with this peer and number, if this replica leads it.
-    fn led_with(&mut self, with: NodeId, number: u64) -> Option<&mut LeaderComparison> {
+    fn led_comparison(&mut self, with: NodeId, number: u64) -> Option<&mut LeaderComparison> {
         let led = self.maintenance.repairs.led.get_mut(&number);
         led.filter(|led| led.name.with == with)
     }
@@ -660,8 +662,8 @@ impl Replica {
                 self.on_compare(turn, name, first, last, applied, urgent);
             }
             Repair::Later { number } => {
-                if self.led_with(from, number).is_some() {
-                    self.give_up(turn.now.monotonic, number);
+                if self.led_comparison(from, number).is_some() {
+                    self.abandon_comparison(turn.now.monotonic, number);
                 }
             }
             Repair::Symbols {
@@ -670,7 +672,7 @@ impl Replica {
                 symbols,
             } => {
                 let now = turn.now.monotonic;
-                if let Some(led) = self.led_with(from, number) {
+                if let Some(led) = self.led_comparison(from, number) {
                     led.theirs = Some(Sketch { rows, symbols });
                     if led.ours.is_some() {
                         led.patience.wait(now);
@@ -703,9 +705,9 @@ impl Replica {
     ) {
         let now = turn.now.monotonic;
         let mut mend = true;
-        if let Some(led) = self.led_with(from, number) {
+        if let Some(led) = self.led_comparison(from, number) {
             led.patience.wait(now);
-            led.getting &= !last;
+            led.receiving &= !last;
             mend = led.mend;
             self.sample_differing_rows(from, &rows);
         }

@@ -111,7 +111,7 @@ impl CollectionRound {
 impl Replica {
     /// Continues the current collection, or searches some rows for the next one.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
-        self.collect_some(turn);
+        self.advance_collection(turn);
         let pause = match (
             &self.maintenance.collection.round,
             &self.maintenance.collection.search.seen,
@@ -129,7 +129,7 @@ impl Replica {
         self.set_timer(at, Timer::Collect);
     }
 
-    fn collect_some(&mut self, turn: &mut Turn<'_>) {
+    fn advance_collection(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if !self.votes() {
             self.maintenance.collection.round = None;
@@ -261,11 +261,11 @@ impl Replica {
     fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
         for row in rows.into_iter().take(self.batches.absorbed_rows) {
             let retired = |record: Record| record.retired;
-            let is_told = self
+            let is_retired = self
                 .record(turn, &row)
                 .is_ok_and(|it| it.is_none_or(retired));
-            if !is_told && !self.strong.coordinates(&row) && self.serves(row.shard()) {
-                self.maintenance.collection.search.helped = true;
+            if !is_retired && !self.strong.coordinates(&row) && self.serves(row.shard()) {
+                self.maintenance.collection.search.votes_fixed = true;
                 self.propose_row(turn, row);
             }
         }
@@ -337,7 +337,7 @@ impl Replica {
             slot.is_ok_and(|slot| slot.accepted > asked.accepted) && !duels
         };
         let (moved, same): (Vec<_>, Vec<_>) = asked.into_iter().partition(has_moved);
-        self.maintenance.collection.search.helped |= !moved.is_empty();
+        self.maintenance.collection.search.votes_fixed |= !moved.is_empty();
         self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
@@ -362,7 +362,7 @@ impl Replica {
             value,
             next: None,
         };
-        self.maintenance.collection.search.helped = true;
+        self.maintenance.collection.search.votes_fixed = true;
         self.send(turn, to, accept);
     }
 
@@ -373,7 +373,7 @@ impl Replica {
         };
         let shard = round.ask.shard;
         round.narrow();
-        let same = self.leaves_out(&round.ask) && round.starts == self.starts_in(shard);
+        let same = self.excludes_same_replicas(&round.ask) && round.starts == self.starts_in(shard);
         if (round.ask.rows.is_empty() && !round.began_empty) || !same {
             return;
         }
@@ -430,7 +430,7 @@ impl Replica {
         if !self.votes() || !held.is_some_and(takes_part) {
             return;
         }
-        if !self.has_all(&ask) || !self.leaves_out(&ask) {
+        if !self.has_all(&ask) || !self.excludes_same_replicas(&ask) {
             // The leader repeats the request.
             return;
         }
@@ -474,7 +474,7 @@ impl Replica {
     }
 
     /// Whether the collection excludes exactly the replicas whose stores this replica considers outdated.
-    fn leaves_out(&self, ask: &Collect) -> bool {
+    fn excludes_same_replicas(&self, ask: &Collect) -> bool {
         ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
     }
 

@@ -101,7 +101,7 @@ pub(crate) struct Sealer {
     /// The writers that needed no action at the last check, each with whether it was suspected to be dead then.
     idle: BTreeMap<NodeId, bool>,
     /// The time of the last check, or `None` if checks have not started. `awake_since` is when the last long pause of this process ended.
-    looked_at: Option<Duration>,
+    checked_at: Option<Duration>,
     awake_since: Duration,
 }
 
@@ -135,10 +135,15 @@ impl Replica {
     }
 
     /// Whether this node can hear a writer that the proposer suspects. This prevents one bad link from sealing a writer's logs.
-    pub(crate) fn spares(&self, now: Duration, proposer: NodeId, writer: NodeId) -> bool {
+    pub(crate) fn can_reach_suspect(
+        &self,
+        now: Duration,
+        proposer: NodeId,
+        writer: NodeId,
+    ) -> bool {
         let heard = Duration::from_millis(REPLICA_HEARD_MS);
         let hears = match self.peers.get(&writer) {
-            Some(peer) => !peer.lost && peer.was_heard(now, heard),
+            Some(peer) => !peer.lost && peer.has_recent_message(now, heard),
             None => writer == self.me.node,
         };
         writer != proposer && proposer != self.me.node && hears
@@ -150,14 +155,14 @@ impl Replica {
     /// Starts the periodic checks of this region's logs, if the region has several replicas of any shard.
     pub(crate) fn start_seal_checks(&mut self, turn: &Turn<'_>) {
         let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
-        if sealer.looked_at.is_none()
+        if sealer.checked_at.is_none()
             && self
                 .tally
                 .examples()
                 .any(|it| self.committers(it).is_some())
         {
             (
-                self.membership.sealer.looked_at,
+                self.membership.sealer.checked_at,
                 self.membership.sealer.awake_since,
             ) = (Some(now), now);
             self.set_timer(now + Duration::from_millis(SEAL_LOOK_MS), Timer::Seals);
@@ -169,7 +174,7 @@ impl Replica {
         let (now, step) = (turn.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
         let sealer = &mut self.membership.sealer;
         if sealer
-            .looked_at
+            .checked_at
             .replace(now)
             .is_some_and(|it| now > it + step * 4)
         {
@@ -189,7 +194,7 @@ impl Replica {
     }
 
     /// Whether this node has a vote in sealing a writer's logs in a shard.
-    fn has_say(&self, shard: ShardId, writer: NodeId) -> bool {
+    fn votes_on_seal(&self, shard: ShardId, writer: NodeId) -> bool {
         let is_writer = self
             .shards
             .get(&shard)
@@ -204,7 +209,7 @@ impl Replica {
 
     /// Whether this node has such a vote and can use it now.
     fn takes_part(&self, shard: ShardId, writer: NodeId) -> bool {
-        self.has_say(shard, writer)
+        self.votes_on_seal(shard, writer)
             && (self.remembers_promises(shard)
                 || self.is_recovering_votes()
                 || (writer == self.me.node && !self.is_lost()))
@@ -250,7 +255,7 @@ impl Replica {
         }
         let due = self.shards.keys().copied();
         let mut due: Vec<ShardId> = due
-            .filter(|it| self.has_say(*it, writer) && self.is_due(*it, writer, is_gone))
+            .filter(|it| self.votes_on_seal(*it, writer) && self.is_due(*it, writer, is_gone))
             .collect();
         if due.is_empty() {
             self.membership.sealer.attempts.remove(&writer);
@@ -297,7 +302,7 @@ impl Replica {
             SealStep::Accept => self.on_seal_accept(turn, from, word),
             SealStep::Chosen => self.on_seal_chosen(turn, &word),
             SealStep::Lacks if !is_own_attempt => self.promise_with_entries(turn, from, &word),
-            SealStep::Lacks => self.ask_with_entries(turn, from, &word),
+            SealStep::Lacks => self.resend_accept_with_entries(turn, from, &word),
             SealStep::Promised => self.on_seal_promised(turn, from, word),
             SealStep::Accepted => self.on_seal_accepted(turn, from, &word),
             SealStep::Refused => self.on_seal_refused(turn, from, &word),
@@ -326,7 +331,8 @@ impl Replica {
             (false, false) => false,
         };
         let mut writers = held.placement.writers().nodes();
-        (self.keeps_roster(shard) || writers.any(|it| self.has_say(shard, it) && is_unsealed(it)))
+        (self.keeps_roster(shard)
+            || writers.any(|it| self.votes_on_seal(shard, it) && is_unsealed(it)))
             && !self.rules.broken(Mutant::MoveEndsUnsealed)
     }
 
@@ -411,7 +417,9 @@ impl Replica {
     /// Whether this store is still blank for any writer.
     pub(super) fn has_blanks(&self) -> bool {
         let mut logs = self.logs_with_seals().into_iter();
-        logs.any(|(shard, writer)| self.has_say(shard, writer) && self.is_blank(shard, writer))
+        logs.any(|(shard, writer)| {
+            self.votes_on_seal(shard, writer) && self.is_blank(shard, writer)
+        })
     }
 
     fn fresh_seal(&mut self, turn: &Turn<'_>) -> Ballot {

@@ -53,7 +53,7 @@ pub(crate) struct Fetches {
     /// Shards that wait for their turn.
     waiting: BTreeMap<ShardId, RemainingSources>,
     /// Shards with an open request to a holder.
-    asking: BTreeMap<ShardId, PendingFetch>,
+    in_flight: BTreeMap<ShardId, PendingFetch>,
 }
 
 /// The holders from which a shard still has to be fetched, each with the storage key up to which its votes have been copied.
@@ -94,14 +94,14 @@ fn least_of((logs, retired): HeldPositions, before: Option<&HeldPositions>) -> H
 impl Fetches {
     /// Replaces a shard's list of holders to copy from, and starts each of them from the beginning.
     pub(super) fn want(&mut self, shard: ShardId, holders: impl IntoIterator<Item = NodeId>) {
-        self.asking.remove(&shard);
+        self.in_flight.remove(&shard);
         let left = holders.into_iter().map(|it| (it, Bytes::new()));
         self.wait(shard, left.collect());
     }
 
     fn wait(&mut self, shard: ShardId, left: RemainingSources) {
         debug_assert!(
-            left.is_empty() || !self.asking.contains_key(&shard),
+            left.is_empty() || !self.in_flight.contains_key(&shard),
             "a shard with an open request does not also wait"
         );
         match left.is_empty() {
@@ -119,24 +119,24 @@ impl Fetches {
 
     /// The number of incomplete shards.
     fn len(&self) -> usize {
-        self.waiting.len() + self.asking.len()
+        self.waiting.len() + self.in_flight.len()
     }
 
     /// Whether a shard still has to be fetched from any holder.
     fn lacks(&self, shard: ShardId) -> bool {
-        self.waiting.contains_key(&shard) || self.asking.contains_key(&shard)
+        self.waiting.contains_key(&shard) || self.in_flight.contains_key(&shard)
     }
 
     /// Whether a shard still has to be fetched from this holder.
     pub(super) fn awaits(&self, shard: ShardId, holder: NodeId) -> bool {
-        let asked = self.asking.get(&shard).map(|it| &it.left);
+        let asked = self.in_flight.get(&shard).map(|it| &it.left);
         let left = asked.or_else(|| self.waiting.get(&shard));
         left.is_some_and(|it| it.contains_key(&holder))
     }
 
     /// The round and the start key of the request that a holder has not answered yet.
     pub(super) fn open_request(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
-        let asked = self.asking.get(&shard)?;
+        let asked = self.in_flight.get(&shard)?;
         let after = asked.left.get(&of)?;
         (asked.peer == of && asked.holds.is_none()).then_some((asked.round, after))
     }
@@ -158,13 +158,13 @@ impl Membership {
 /// Sending requests.
 impl Replica {
     /// Advances the open requests and starts new ones, up to the concurrency limit.
-    pub(crate) fn transfer_some(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn advance_transfers(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        let asking = self.membership.fetches().asking.iter();
-        let asking: Vec<_> = asking.map(|(shard, it)| (*shard, it.again_at)).collect();
-        for (shard, again_at) in asking {
+        let in_flight = self.membership.fetches().in_flight.iter();
+        let in_flight: Vec<_> = in_flight.map(|(shard, it)| (*shard, it.again_at)).collect();
+        for (shard, again_at) in in_flight {
             if now >= again_at && !self.has_reached_holder(shard) {
-                self.ask_again(turn, shard);
+                self.repeat_fetch(turn, shard);
             } else {
                 self.catch_up_with_holder(turn, shard);
             }
@@ -174,9 +174,9 @@ impl Replica {
 
     /// Repeats an overdue request. The entries that the holder listed may have become void, or the holder may be down. A late response to
     /// the same request still counts.
-    fn ask_again(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn repeat_fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
-        let Some(mut asked) = self.membership.fetches_mut().asking.remove(&shard) else {
+        let Some(mut asked) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
         };
         let next = self.next_holder(turn.now.monotonic, shard, &asked.left);
@@ -195,9 +195,9 @@ impl Replica {
                 .is_some()
         };
         let waiting = fetches.waiting.iter().filter(answers).map(|it| *it.0);
-        let due = self.select_transfers(fetches.asking.keys(), waiting);
+        let due = self.select_transfers(fetches.in_flight.keys(), waiting);
         for shard in due {
-            self.ask_next_holder(turn, shard);
+            self.fetch_from_next_holder(turn, shard);
         }
     }
 
@@ -225,7 +225,7 @@ impl Replica {
         asked.filter_map(rank).min().map(|(.., node)| node)
     }
 
-    fn ask_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn fetch_from_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let left = self.membership.fetches().waiting.get(&shard);
         let peer = left.and_then(|it| self.next_holder(turn.now.monotonic, shard, it));
         if let Some(peer) = peer
@@ -288,7 +288,7 @@ impl Replica {
             !self.membership.fetches().lacks(shard),
             "a shard has one open request, and does not also wait"
         );
-        self.membership.fetches_mut().asking.insert(shard, asked);
+        self.membership.fetches_mut().in_flight.insert(shard, asked);
         match self.may_configure() {
             true => self.send(turn, to, Message::Transfer(Transfer::Fetch(fetch))),
             false => self.fetch_in_format_1(turn, to, fetch),
@@ -326,14 +326,14 @@ impl Replica {
         {
             return;
         }
-        let taken = match self.take_votes(turn, &page.votes) {
+        let taken = match self.adopt_votes(turn, &page.votes) {
             Ok(taken) => taken,
             Err(damage) => return drop(self.handle_damage(turn, damage)),
         };
         if taken.is_some() && page.next.is_none() {
             return self.on_last_page(turn, from, page);
         }
-        let Some(mut asked) = self.membership.fetches_mut().asking.remove(&shard) else {
+        let Some(mut asked) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
         };
         let votes = match (taken, asked.votes) {
@@ -360,8 +360,8 @@ impl Replica {
         self.record_absent_nodes(turn, &page.seen);
         let is_whole = page
             .remains
-            .is_none_or(|it| self.take_remains(turn, shard, *it));
-        let Some(asked) = self.membership.fetches_mut().asking.get_mut(&shard) else {
+            .is_none_or(|it| self.adopt_remains(turn, shard, *it));
+        let Some(asked) = self.membership.fetches_mut().in_flight.get_mut(&shard) else {
             return;
         };
         if !is_whole {
@@ -377,7 +377,7 @@ impl Replica {
 
     /// Whether this node has applied everything that the holder's last page listed.
     fn has_reached_holder(&self, shard: ShardId) -> bool {
-        let asked = self.membership.fetches().asking.get(&shard);
+        let asked = self.membership.fetches().in_flight.get(&shard);
         let holds = asked.and_then(|it| it.holds.as_ref());
         let (Some((logs, retired)), Some(held)) = (holds, self.shards.get(&shard)) else {
             return false;
@@ -391,7 +391,7 @@ impl Replica {
     /// Pulls the entries that the holder listed or, once they are applied, continues with the next holder. Returns `true` in the second
     /// case.
     fn catch_up_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
-        let asked = self.membership.fetches().asking.get(&shard);
+        let asked = self.membership.fetches().in_flight.get(&shard);
         let Some(from) = asked.filter(|it| it.holds.is_some()).map(|it| it.peer) else {
             return false;
         };
@@ -400,7 +400,7 @@ impl Replica {
             return false;
         }
         let fetches = self.membership.fetches_mut();
-        if let Some(mut asked) = fetches.asking.remove(&shard) {
+        if let Some(mut asked) = fetches.in_flight.remove(&shard) {
             asked.left.remove(&from);
             fetches.wait(shard, asked.left);
             match self.is_lost() {
@@ -408,7 +408,7 @@ impl Replica {
                 false => self.finish_stage_copy(turn, shard, from, &asked.statements),
             }
         }
-        self.ask_next_holder(turn, shard);
+        self.fetch_from_next_holder(turn, shard);
         true
     }
 

@@ -106,7 +106,7 @@ impl Replica {
     /// Sets and stores a peer's closed timestamp for all shards, even if that lowers it.
     pub(crate) fn set_closed_timestamp(&mut self, turn: &mut Turn<'_>, node: NodeId, hlc: Hlc) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.know_only(hlc);
+            peer.pin_closed_timestamp(hlc);
             let stored = &mut self.sessions.closed_timestamps;
             if stored.known.insert(node, hlc).unwrap_or_default() != hlc {
                 turn.store(Family::Meta, layout::SAFE.into(), stored);
@@ -127,7 +127,7 @@ impl Replica {
 
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         let now = turn.now.monotonic;
-        let urgent = self.somebody_waits() || self.listens_to(to);
+        let urgent = self.has_waiting_requests() || self.listens_to(to);
         let Some(peer) = self.peers.get(&to) else {
             return;
         };
@@ -150,9 +150,9 @@ impl Replica {
             true => Some(self.vectors_digest(turn, to)),
             false => None,
         };
-        let (since, (assigned, goes_on)) = self.statement_to(to);
+        let (since, (assigned, continues_at)) = self.statement_to(to);
         self.sessions.next_ping += 1;
-        let (evicted, renewed) = self.told_evictions();
+        let (evicted, renewed) = self.heartbeat_evictions();
         let mut heartbeat = Heartbeat {
             evicted,
             renewed,
@@ -161,7 +161,7 @@ impl Replica {
             echo,
             since,
             assigned,
-            more: goes_on.is_some(),
+            more: continues_at.is_some(),
             takes_more: true,
             digest,
             votes: self.votes(),
@@ -183,7 +183,7 @@ impl Replica {
         }
         let ping = heartbeat.ping;
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.sent_ping(ping, goes_on, now);
+            peer.sent_ping(ping, continues_at, now);
             peer.heartbeat_at = now + Duration::from_millis(interval);
             if digest_due {
                 peer.digest_sent_at = Some(now);
@@ -225,7 +225,7 @@ impl Replica {
             // The peer has forgotten our heartbeats, so it would not believe a heartbeat that builds on them.
             peer.forget_echo();
         }
-        peer.believe(heartbeat.ping, false, now);
+        peer.record_heartbeat(heartbeat.ping, false, now);
         (peer.votes, peer.lost) = (false, true);
     }
 
@@ -240,14 +240,14 @@ impl Replica {
     ) {
         let over_gaps = self.rules.broken(Mutant::HeartbeatOverGap);
         let unknown = self.unknown_rosters(from, &heartbeat.accepted);
-        self.hear_vouching(from, heartbeat);
+        self.record_vouching(from, heartbeat);
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        peer.believe(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
+        peer.record_heartbeat(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
         // After a reconnect, a heartbeat may arrive after newer ones. Its log ends and its vouching are valid only up to its own clock.
         if heartbeat.votes && !self.rules.broken(Mutant::OvertakenBelieved) {
-            peer.know_at_most(hlc);
+            peer.cap_closed_timestamp(hlc);
         }
         let before = peer.known;
         let mut ended = false;

@@ -40,7 +40,7 @@ impl Replica {
     }
 
     /// Whether the stable timestamp waits for a peer. It waits for an evicted writer unless that writer is among the `settled`.
-    fn holds_up_stable(&self, node: NodeId, peer: &Peer, settled: &BTreeSet<NodeId>) -> bool {
+    fn delays_stable(&self, node: NodeId, peer: &Peer, settled: &BTreeSet<NodeId>) -> bool {
         let writes = |shard: ShardId| {
             let held = self.shards.get(&shard);
             held.is_some_and(|it| it.placement.writers().contains(node))
@@ -53,7 +53,7 @@ impl Replica {
     /// The lag of the slowest peer, among the peers that have reported their progress.
     pub(crate) fn stable_behind(&self) -> Duration {
         let (peers, settled) = (self.peers.iter(), self.settled_everywhere());
-        let awaited = peers.filter(|(node, it)| self.holds_up_stable(**node, it, &settled));
+        let awaited = peers.filter(|(node, it)| self.delays_stable(**node, it, &settled));
         let least = awaited
             .filter_map(|it| it.1.applied.filter(|it| *it > Hlc::ZERO))
             .min();
@@ -99,7 +99,7 @@ impl Replica {
             // An unresponsive node also holds back every node that waits for its writes.
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
-                says_nothing && self.holds_up_stable(**node, it, &settled)
+                says_nothing && self.delays_stable(**node, it, &settled)
             });
             resolved.waits_for = silent.map(|it| *it.0).collect();
             if resolved.waits_for.is_empty() {

@@ -43,7 +43,7 @@ type Offset = i64;
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
 
 /// Within this time, a running node takes a step and hears from every reachable peer.
-const HEARD: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
+const CONTACT_INTERVAL: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 
 /// The rounding error of two nodes that count in whole milliseconds. A time that they pass back and forth must not advance by it.
 const ROUNDED: Offset = 2;
@@ -119,16 +119,16 @@ pub(crate) struct Time {
     rules: Rules,
     /// The nodes of each region.
     regions: Vec<Vec<NodeId>>,
-    heard: BTreeMap<NodeId, ClockReading>,
+    readings: BTreeMap<NodeId, ClockReading>,
     others: Option<MajorityClocks>,
     /// Whether a majority, counting this node, has been heard since startup.
-    has_company: bool,
+    has_seen_majority: bool,
     opened: Duration,
     /// How long after startup writes wait for the peers' clocks.
     patience: Duration,
-    /// This node's wall clock, as read at `looked_at`.
+    /// This node's wall clock, as read at `checked_at`.
     shown: Offset,
-    looked_at: Duration,
+    checked_at: Duration,
     /// The time that this node used when its clock was last trusted and had not been set back.
     reached: ReachedTime,
     /// The latest time that a majority has shown.
@@ -156,13 +156,13 @@ impl Time {
             me,
             rules,
             regions: topology.regions.values().cloned().collect(),
-            heard: BTreeMap::new(),
+            readings: BTreeMap::new(),
             others: None,
-            has_company: false,
+            has_seen_majority: false,
             opened: now.monotonic,
             patience: Duration::ZERO,
             shown: offset(now),
-            looked_at: now.monotonic,
+            checked_at: now.monotonic,
             reached,
             agreed: stored(if forgets { 0 } else { agreed.ms() }),
             present: offset(now).max(reached.offset),
@@ -171,14 +171,14 @@ impl Time {
         let away_ms = now.wall_ms.abs_diff(reserved.ms());
         let can_be_overruled = time.of_majority(|node| (node != me).then_some(0)).is_some();
         match away_ms > CLOCK_TRUSTED_MS && can_be_overruled {
-            true => time.patience = HEARD,
+            true => time.patience = CONTACT_INTERVAL,
             false => time.reached.offset = time.present,
         }
         time
     }
 
     /// Uses the clocks of this topology's nodes from now on.
-    pub(crate) fn go_by_regions(&mut self, topology: &Topology) {
+    pub(crate) fn set_regions(&mut self, topology: &Topology) {
         self.regions = topology.regions.values().cloned().collect();
     }
 
@@ -197,12 +197,12 @@ impl Time {
             most: least.saturating_add(millis(trip) + 1),
             at: now.monotonic,
         };
-        let known = self.heard.entry(peer).or_insert(newer);
+        let known = self.readings.entry(peer).or_insert(newer);
         *known = known.then(newer);
-        self.look(now);
+        self.read_clocks(now);
         self.agree(peer, offset_of(told.agreed_ms) - ROUNDED, now.monotonic);
         let of = |value: fn(&ClockReading) -> Offset| {
-            self.of_majority(|node| self.heard.get(&node).map(value))
+            self.of_majority(|node| self.readings.get(&node).map(value))
         };
         let others = || {
             Some(MajorityClocks {
@@ -217,10 +217,10 @@ impl Time {
 
     /// Reads this node's clocks. A long time without a step may not have passed at all, for example when a machine resumes with a
     /// wrong clock. Such a time does not advance the agreed time, because all other nodes would adopt the result.
-    fn look(&mut self, now: Now) {
+    fn read_clocks(&mut self, now: Now) {
         self.shown = offset(now);
-        let last = std::mem::replace(&mut self.looked_at, now.monotonic);
-        let unseen = now.monotonic.saturating_sub(last + HEARD);
+        let last = std::mem::replace(&mut self.checked_at, now.monotonic);
+        let unseen = now.monotonic.saturating_sub(last + CONTACT_INTERVAL);
         self.agreed.offset -= millis(unseen);
         self.agreed.at += unseen;
     }
@@ -231,20 +231,21 @@ impl Time {
         // not share a region's time source confirm: this node's monotonic clock and the peer's clock.
         let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
         let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
-        let borne_out = match self.heard.get(&peer).filter(|_| is_far) {
+        let borne_out = match self.readings.get(&peer).filter(|_| is_far) {
             Some(clock) => clock.least.min(self.agreed.offset),
             None => self.agreed.slowed(now),
         };
-        let shown = self.of_majority(|node| match self.heard.get(&node) {
+        let shown = self.of_majority(|node| match self.readings.get(&node) {
             Some(clock)
-                if now > clock.at + HEARD && !self.rules.broken(Mutant::SilentClockCounts) =>
+                if now > clock.at + CONTACT_INTERVAL
+                    && !self.rules.broken(Mutant::SilentClockCounts) =>
             {
                 Some(clock.least.min(borne_out))
             }
             Some(clock) => Some(clock.least),
             None => (node == self.me).then(|| self.own(now)),
         });
-        self.has_company |= shown.is_some();
+        self.has_seen_majority |= shown.is_some();
         let set_back = self.rules.broken(Mutant::TimeSetBack);
         let of_peer = (!set_back && !self.rules.broken(Mutant::AgreedTimeKept)).then_some(of_peer);
         if let Some(offset) = shown.max(of_peer)
@@ -276,7 +277,7 @@ impl Time {
 
     /// Takes the clock readings of a step. Returns the time that the step uses, and the upper bound of the current time.
     pub(crate) fn go_by(&mut self, now: Now) -> (Now, Now) {
-        self.look(now);
+        self.read_clocks(now);
         let now = now.monotonic;
         let (own, agreed) = (self.own(now), self.agreed.slowed(now));
         let mut gone = match self.others {
@@ -304,7 +305,7 @@ impl Time {
 
     /// Whether a time is far ahead of both the times that this node has used and the agreed time, although a majority could confirm it.
     fn is_leap(&self, time: Offset, now: Duration) -> bool {
-        let is_alone = !self.has_company && now >= self.opened + HEARD;
+        let is_alone = !self.has_seen_majority && now >= self.opened + CONTACT_INTERVAL;
         let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
         is_far
             && !is_alone
@@ -328,11 +329,11 @@ impl Time {
     /// Whether peers may soon contradict this node's clock, because the node has just started and has not heard from a majority. If
     /// the clock has been ahead since boot, a write would get a timestamp in the future.
     pub(crate) fn is_unsure(&self, now: Duration) -> bool {
-        self.others.is_none() && now < self.sure_at()
+        self.others.is_none() && now < self.clock_wait_ends_at()
     }
 
     /// When this node stops waiting for its peers' clocks.
-    pub(crate) fn sure_at(&self) -> Duration {
+    pub(crate) fn clock_wait_ends_at(&self) -> Duration {
         self.opened + self.patience
     }
 
@@ -341,7 +342,7 @@ impl Time {
     pub(crate) fn off_ms(&self) -> Option<i64> {
         let Some(MajorityClocks { least, most, .. }) = self.others else {
             let off = self.shown - self.present;
-            return (self.has_company && off.abs() > APART_MAX).then_some(off);
+            return (self.has_seen_majority && off.abs() > APART_MAX).then_some(off);
         };
         Some(self.shown - self.shown.clamp(least.min(most), most))
     }
@@ -358,7 +359,7 @@ impl Replica {
     pub(crate) fn early_until(&self, now: Duration) -> Option<Duration> {
         let ahead = self.clock.ahead();
         match self.time.is_unsure(now) {
-            true => Some(self.time.sure_at()),
+            true => Some(self.time.clock_wait_ends_at()),
             false => (ahead > Duration::ZERO).then(|| now + ahead),
         }
     }

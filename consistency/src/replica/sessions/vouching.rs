@@ -27,7 +27,7 @@ impl Replica {
     /// Replaces the sender's vouching in each shard that the heartbeat lists, or in all shards if the heartbeat builds on no
     /// earlier one. A sender that is not voting may have forgotten a promise, so it cannot vouch. It sends its full list when it
     /// votes again.
-    pub(super) fn hear_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
+    pub(super) fn record_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
         let shared = self.peers.get(&from).filter(|_| heartbeat.since == 0);
         let all = shared.into_iter().flat_map(|it| &it.shared);
         for shard in all.chain(heartbeat.assigned.iter().map(|it| &it.0)) {

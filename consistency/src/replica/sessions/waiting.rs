@@ -30,7 +30,7 @@ use crate::replica::sessions::waiters::Awaited;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Standing, Timer};
 
-const TAKER_AWAY: &str = "the first attempt may have been applied by an unreachable node, which either accepted that \
+const FIRST_NODE_UNREACHABLE: &str = "the first attempt may have been applied by an unreachable node, which either accepted that \
     attempt or issued the clock value in the request id; read the key to check. For a new request, use this node's \
     server clock";
 
@@ -227,7 +227,7 @@ impl Replica {
     }
 
     /// Sets the stage of a reply's token to the newer of the request's stage and this node's stage.
-    pub(crate) fn name_stage(&self, job: &Job, result: &mut Result<Reply, Refusal>) {
+    pub(crate) fn set_token_stage(&self, job: &Job, result: &mut Result<Reply, Refusal>) {
         let context = context_of(result);
         if !context.is_empty() {
             context.set_stage(job.token_stage.max(self.moves().since));
@@ -389,7 +389,7 @@ impl Replica {
     }
 
     /// Whether any request on this node is waiting for entries or closed timestamps.
-    pub(crate) fn somebody_waits(&self) -> bool {
+    pub(crate) fn has_waiting_requests(&self) -> bool {
         !self.sessions.waiting.is_empty()
     }
 
@@ -466,9 +466,9 @@ impl Replica {
             Refusal::not_applied(Reason::Invalid, OTHER_LEVEL)
         } else if job.may_forward && self.answers_retries(turn.now.monotonic, node) {
             let request = job.request.clone();
-            return self.hand_over(turn, id, request, node);
+            return self.send_forward(turn, id, request, node);
         } else {
-            unknown(TAKER_AWAY)
+            unknown(FIRST_NODE_UNREACHABLE)
         };
         self.finish(turn, id, Err(refusal));
     }
@@ -481,13 +481,13 @@ impl Replica {
             return self.refuse(turn, id, Reason::NotHere, LEAVING);
         }
         let mut request = job.request.clone();
-        match self.vouch_for(turn, &mut request) {
-            Ok(()) => self.hand_over(turn, id, request, to),
+        match self.prepare_forwarded_write(turn, &mut request) {
+            Ok(()) => self.send_forward(turn, id, request, to),
             Err(refusal) => self.finish(turn, id, Err(refusal)),
         }
     }
 
-    fn hand_over(&mut self, turn: &mut Turn<'_>, id: JobId, mut request: Request, to: NodeId) {
+    fn send_forward(&mut self, turn: &mut Turn<'_>, id: JobId, mut request: Request, to: NodeId) {
         request.deadline = self.time_left(id, turn.now.monotonic);
         if let Some(job) = self
             .jobs
@@ -520,7 +520,7 @@ impl Replica {
         };
         let back = unanswered(&|request| request.command.is_read());
         for id in unanswered(&|request| self.node_of_first_attempt(request).is_some()) {
-            self.finish(turn, id, Err(unknown(TAKER_AWAY)));
+            self.finish(turn, id, Err(unknown(FIRST_NODE_UNREACHABLE)));
         }
         for id in back {
             self.sessions.forwarded.remove(&id);
@@ -570,7 +570,7 @@ impl Replica {
     }
 
     /// Whether the node to which a job was forwarded has stopped serving the shard, so that the job may go to another node.
-    fn has_moved_on(&self, id: JobId, from: NodeId) -> bool {
+    fn has_stopped_serving(&self, id: JobId, from: NodeId) -> bool {
         self.jobs.get(&id).is_some_and(|job| {
             let placement = self.placement_of(job.request.command.shard());
             let serves = self.role_for(&job.request)(&placement).contains(from);
@@ -595,7 +595,7 @@ impl Replica {
         self.forget_elsewhere(id, &result);
         let is_not_there = |it: &Refusal| it.reason == Reason::NotHere;
         if self.note_shutdown(from, &result)
-            || (result.as_ref().is_err_and(is_not_there) && self.has_moved_on(id, from))
+            || (result.as_ref().is_err_and(is_not_there) && self.has_stopped_serving(id, from))
         {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = JobStage::Clean;

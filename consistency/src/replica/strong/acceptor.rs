@@ -112,7 +112,7 @@ impl Replica {
             Message::Accepted { ballot, along, .. } => {
                 match self.strong.proposals.get(&vote.round).cloned() {
                     Some(row) => self.on_proposal_accepted(turn, from, &row, ballot, along),
-                    None => self.on_help_accepted(turn, from, vote.round, ballot),
+                    None => self.on_write_back_accepted(turn, from, vote.round, ballot),
                 }
             }
             // A duplicate request is rejected with its own ballot. The original request was already answered.
@@ -132,7 +132,7 @@ impl Replica {
         }
         match self.strong.proposals.get(&vote.round).cloned() {
             Some(row) => self.on_proposal_refused(turn, &row, promised),
-            None => self.on_help_refused(turn, vote.round),
+            None => self.on_write_back_refused(turn, vote.round),
         }
     }
 
@@ -261,10 +261,10 @@ impl Replica {
         row: &Row,
     ) -> Result<Option<Record>, Damaged> {
         let record = self.record(turn, row)?;
-        Ok(record.filter(|record| self.is_told(record)))
+        Ok(record.filter(|record| self.is_reportable(record)))
     }
 
-    pub(crate) fn is_told(&self, record: &Record) -> bool {
+    pub(crate) fn is_reportable(&self, record: &Record) -> bool {
         !record.retired || self.rules.broken(Mutant::RetiredTold)
     }
 

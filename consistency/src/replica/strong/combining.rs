@@ -90,7 +90,7 @@ impl Replica {
             if !self.ranks_before(now, owner) {
                 return false;
             }
-            self.hand_back(turn, row, promised);
+            self.return_forwarded_batches(turn, row, promised);
         }
         let Some(group) = self.group_mut(row) else {
             return false;
@@ -139,7 +139,7 @@ impl Replica {
     }
 
     /// Returns all forwarded batches to their coordinators, which should send them to the proposer of `promised`.
-    fn hand_back(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
+    fn return_forwarded_batches(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -242,7 +242,7 @@ impl Replica {
 
     /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
     fn owner_timeout(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
-        let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.ways(now, row.shard()).is_empty();
+        let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.routes(now, row.shard()).is_empty();
         let ballots = if delegated { 2 } else { 4 };
         let peer = self.peers.get(&owner);
         let there = peer.map_or(Duration::ZERO, |peer| peer.round_trip());
@@ -350,7 +350,7 @@ impl Replica {
     }
 
     /// Sends a chosen value to the coordinators whose batches it contains.
-    pub(crate) fn answer_handed(
+    pub(crate) fn answer_forwarded_batches(
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
@@ -451,7 +451,12 @@ impl Replica {
     }
 
     /// Reclaims a forwarded batch after a timeout, to propose it here. Returns `false` if the round does not belong to a forwarded batch.
-    pub(crate) fn take_back(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
+    pub(crate) fn reclaim_after_timeout(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        round: u64,
+    ) -> bool {
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |group: &Group| group.round == round;
         let Some(mut group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
@@ -478,7 +483,7 @@ impl Replica {
         };
         let away = coordinator.away.iter().filter(handed);
         for round in away.map(|group| group.round).collect::<Vec<u64>>() {
-            self.take_back(turn, row, round);
+            self.reclaim_after_timeout(turn, row, round);
         }
     }
 

@@ -451,7 +451,7 @@ impl Replica {
         let vote = self.vote(row, round);
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::CombinedBeforeChosen) {
-            self.answer_handed_early(turn, row);
+            self.answer_forwarded_batches_early(turn, row);
         }
         let accept = Message::Accept {
             vote,
@@ -609,7 +609,7 @@ impl Replica {
             if !group.jobs.is_empty() {
                 self.answer_with_entry(turn, row, proposal.ballot, &proposal.value, results);
             }
-            self.answer_handed(turn, row, group, proposal);
+            self.answer_forwarded_batches(turn, row, group, proposal);
             #[cfg(feature = "mutants")]
             if self.rules.broken(Mutant::ViewJoinedAtCommit) {
                 self.broadcast_chosen(turn, row, proposal);
@@ -669,7 +669,7 @@ impl Replica {
 
     /// Handles the timeout of a round, usually by starting an attempt with a new ballot.
     pub(crate) fn on_attempt_timer(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) {
-        if self.resend_to_owner(turn, row, round) || self.take_back(turn, row, round) {
+        if self.resend_to_owner(turn, row, round) || self.reclaim_after_timeout(turn, row, round) {
             return;
         }
         if self.strong.proposals.contains_key(&round) {

@@ -49,7 +49,7 @@ pub(crate) struct DelegationRoute {
 impl Replica {
     /// The routes through a reachable quorum, nearest region first. There are none if this node may not vote, or if a quorum
     /// needs more than two regions.
-    pub(crate) fn ways(&self, now: Duration, shard: ShardId) -> Vec<DelegationRoute> {
+    pub(crate) fn routes(&self, now: Duration, shard: ShardId) -> Vec<DelegationRoute> {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_delegate()) else {
             return Vec::new();
         };
@@ -59,7 +59,7 @@ impl Replica {
         }
         let beside = self.nearest(now, voters, self.me.region);
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
-        let way = |region: &RegionId| {
+        let route = |region: &RegionId| {
             let mut far = self.nearest(now, voters, *region);
             // The last node executes the batch. It must not be a new replica, which may lack the watermark above which a
             // collected row restarts.
@@ -68,17 +68,17 @@ impl Replica {
             far.sort_by_key(|node| is_old(node) != blind);
             far.last().filter(|node| is_old(node) || blind)?;
             let trips = far.iter().filter_map(|node| self.peers.get(node));
-            let way = DelegationRoute {
+            let route = DelegationRoute {
                 region: *region,
                 round_trip: trips.map(|peer| peer.round_trip()).max()?,
                 nodes: [&beside[..], &far].concat(),
             };
-            let is_on_it = |node| node == me || way.nodes.contains(&node);
-            voters.reached(is_on_it).then_some(way)
+            let is_on_it = |node| node == me || route.nodes.contains(&node);
+            voters.reached(is_on_it).then_some(route)
         };
-        let mut ways: Vec<DelegationRoute> = others.filter_map(way).collect();
-        ways.sort_by_key(|way| (way.round_trip, way.region));
-        ways
+        let mut routes: Vec<DelegationRoute> = others.filter_map(route).collect();
+        routes.sort_by_key(|route| (route.round_trip, route.region));
+        routes
     }
 
     /// Selects enough reachable voters of a region for its majority, counting this node. Prefers the nearest voters, but
@@ -108,11 +108,15 @@ impl Replica {
 
     /// Delegates the row's batch if a suitable route exists. Returns whether it did.
     pub(crate) fn begin_delegation(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
-        let ways = self.ways(turn.now.monotonic, row.shard());
+        let routes = self.routes(turn.now.monotonic, row.shard());
         let Some(group) = self.group(row) else {
             return false;
         };
-        let Some(way) = ways.iter().find(|way| group.suits(way.region)).cloned() else {
+        let Some(route) = routes
+            .iter()
+            .find(|route| group.suits(route.region))
+            .cloned()
+        else {
             return false;
         };
         let ballot = self.ballot_to_delegate(turn, row);
@@ -122,26 +126,26 @@ impl Replica {
         let Some(group) = self.group_mut(row) else {
             return false;
         };
-        group.delegates.push(way.region);
-        group.phase = GroupPhase::Delegate(ballot, way.clone());
+        group.delegates.push(route.region);
+        group.phase = GroupPhase::Delegate(ballot, route.clone());
         group.round_trips = group.round_trips.saturating_add(1);
         self.fix_group(row);
-        let further = (way.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
-        let patience = Replica::timeout_for(way.round_trip) + further;
+        let further = (route.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
+        let patience = Replica::timeout_for(route.round_trip) + further;
         let round = self.next_round_within(turn, row, patience);
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
             // A reserved ballot is faster than a route through several replicas, but not faster than a route through one.
-            next: (way.nodes.len() > 1).then(|| ballot.following()),
+            next: (route.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),
             errands: batches,
         };
         let all = self.rules.broken(Mutant::DelegatedToTwo);
-        for way in ways.iter().filter(|it| all || it.region == way.region) {
-            let ahead = way.nodes.clone();
-            self.pass_on(
+        for route in routes.iter().filter(|it| all || it.region == route.region) {
+            let ahead = route.nodes.clone();
+            self.send_along_route(
                 turn,
                 Delegate {
                     ahead,
@@ -232,7 +236,7 @@ impl Replica {
                 self.store_promise(turn, &group.vote.row, group.ballot);
                 // This record reveals an old copy of the previous node's store. It is durable before this node's acceptance leaves.
                 self.store_seen_of(turn, from);
-                self.pass_on(turn, Delegate { promises, ..group });
+                self.send_along_route(turn, Delegate { promises, ..group });
             }
             Ok(Taken::Executed(executed)) => {
                 let made = Delegated {
@@ -243,14 +247,14 @@ impl Replica {
                     accepted: Vec::new(),
                     back,
                 };
-                self.pass_back(turn, from, slot, made);
+                self.return_along_route(turn, from, slot, made);
             }
         }
     }
 
     /// Sends a batch to the next replica on its route. Drops the batch if the route ends before a quorum, which no correct
     /// coordinator plans.
-    fn pass_on(&mut self, turn: &mut Turn<'_>, mut group: Delegate) {
+    fn send_along_route(&mut self, turn: &mut Turn<'_>, mut group: Delegate) {
         if !group.ahead.is_empty() {
             let next = group.ahead.remove(0);
             self.send(turn, next, Message::Delegate(group));
@@ -282,13 +286,13 @@ impl Replica {
             }
         };
         match slot.accept(group.ballot, &group.executed.value, self.rules) {
-            Ok(_) => self.pass_back(turn, from, slot, group),
+            Ok(_) => self.return_along_route(turn, from, slot, group),
             Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
         }
     }
 
     /// Stores the accepted value, and sends it to the next replica on the way back.
-    fn pass_back(
+    fn return_along_route(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
@@ -389,10 +393,10 @@ impl Replica {
     /// Counts a timeout against every node on the route, if the row's batch was delegated.
     pub(crate) fn note_delegation_timeout(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
-        let Some(GroupPhase::Delegate(_, way)) = self.group(row).map(|group| &group.phase) else {
+        let Some(GroupPhase::Delegate(_, route)) = self.group(row).map(|group| &group.phase) else {
             return;
         };
-        for node in way.nodes.clone() {
+        for node in route.nodes.clone() {
             let peer = self.peers.get_mut(&node);
             if peer.is_some_and(|peer| peer.miss(now)) {
                 turn.note(Note::DelegateShunned);

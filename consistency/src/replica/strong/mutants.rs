@@ -138,12 +138,12 @@ impl Replica {
     }
 
     /// Answers forwarded batches before their value is chosen.
-    pub(super) fn answer_handed_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(super) fn answer_forwarded_batches_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let group = self.group(row).cloned();
         if let Some(group) = group
             && let GroupPhase::Accept(proposal) = &group.phase
         {
-            self.answer_handed(turn, row, &group, proposal);
+            self.answer_forwarded_batches(turn, row, &group, proposal);
         }
     }
 

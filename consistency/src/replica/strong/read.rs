@@ -39,7 +39,7 @@ pub(crate) struct StrongRead {
     had: (Ballot, Option<Arc<StrongValue>>),
     reading: Reading,
     /// The unproven value that is being sent again.
-    helped: Option<WriteBack>,
+    write_back: Option<WriteBack>,
     round_trips: u8,
     /// The number of earlier rounds.
     attempts: u32,
@@ -98,7 +98,7 @@ impl Replica {
             moment: self.clock.read(turn.now),
             had: (have, slot.value),
             reading: Reading::default(),
-            helped: None,
+            write_back: None,
             round_trips: 1,
             attempts,
             until,
@@ -133,7 +133,7 @@ impl Replica {
         let Some(read) = self.strong.reads.get_mut(&vote.round) else {
             return;
         };
-        if read.helped.is_some() {
+        if read.write_back.is_some() {
             return;
         }
         if answer.value.is_none() && answer.accepted > Ballot::ZERO {
@@ -146,13 +146,21 @@ impl Replica {
         match read.reading.answer(from, answer, &voters, self.rules) {
             Decision::Wait => {}
             Decision::Chosen(ballot, value) => self.finish_read(turn, vote.round, ballot, &value),
-            Decision::Resend(ballot, value) => self.help(turn, vote.round, ballot, value),
+            Decision::Resend(ballot, value) => {
+                self.begin_write_back(turn, vote.round, ballot, value)
+            }
             Decision::Absorb => self.propose_read(turn, vote.round),
         }
     }
 
     /// Resends the newest value with its original ballot to the acceptors that lack it.
-    fn help(&mut self, turn: &mut Turn<'_>, round: u64, ballot: Ballot, value: Arc<StrongValue>) {
+    fn begin_write_back(
+        &mut self,
+        turn: &mut Turn<'_>,
+        round: u64,
+        ballot: Ballot,
+        value: Arc<StrongValue>,
+    ) {
         turn.note(Note::ReadHelped);
         let Some(read) = self.strong.reads.get_mut(&round) else {
             return;
@@ -166,7 +174,7 @@ impl Replica {
             voters.reached(|node| votes.has(node) || voters.region_of(node) == Some(own))
         });
         read.round_trips += u8::from(!near);
-        read.helped = Some(WriteBack {
+        read.write_back = Some(WriteBack {
             ballot,
             value: value.clone(),
             votes: votes.clone(),
@@ -193,7 +201,7 @@ impl Replica {
     }
 
     /// Counts an acceptance of a value that a read has resent.
-    pub(crate) fn on_help_accepted(
+    pub(crate) fn on_write_back_accepted(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
@@ -206,17 +214,17 @@ impl Replica {
         let Some(voters) = self.shards.get(&read.row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let Some(helped) = read.helped.as_mut().filter(|h| h.ballot == ballot) else {
+        let Some(write_back) = read.write_back.as_mut().filter(|h| h.ballot == ballot) else {
             return;
         };
-        if helped.votes.count(from) && helped.votes.reached(voters) {
-            let value = helped.value.clone();
+        if write_back.votes.count(from) && write_back.votes.reached(voters) {
+            let value = write_back.value.clone();
             self.finish_read(turn, round, ballot, &value);
         }
     }
 
     /// Proposes a read like a write, because an acceptor has promised a higher ballot.
-    pub(crate) fn on_help_refused(&mut self, turn: &mut Turn<'_>, round: u64) {
+    pub(crate) fn on_write_back_refused(&mut self, turn: &mut Turn<'_>, round: u64) {
         if self.strong.reads.contains_key(&round) {
             self.propose_read(turn, round);
         }
@@ -246,7 +254,7 @@ impl Replica {
         };
         let record = self.record(turn, &read.row);
         let own = record.as_ref().ok().and_then(Option::as_ref);
-        let lacks = own.is_some_and(|own| self.is_told(own) && value.lacks(&own.state));
+        let lacks = own.is_some_and(|own| self.is_reportable(own) && value.lacks(&own.state));
         if lacks && !self.reads_without_absorbing() {
             self.propose_read(turn, round);
             return;
@@ -300,7 +308,7 @@ impl Replica {
             }
         };
         let voted = Tally::from_iter(read.reading.nodes());
-        let path = match read.helped {
+        let path = match read.write_back {
             Some(_) => Path::Helped,
             None => Path::Proven,
         };

@@ -29,7 +29,7 @@ use crate::version::{Origin, Seq};
 pub(super) struct DamagedRows {
     /// Each row, with the number of times that it has been requested.
     rows: BTreeMap<Row, usize>,
-    ask_at: Duration,
+    request_at: Duration,
 }
 
 impl DamagedRows {
@@ -54,11 +54,11 @@ impl Replica {
     pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if self.maintenance.repairs.damaged.rows.is_empty()
-            || now < self.maintenance.repairs.damaged.ask_at
+            || now < self.maintenance.repairs.damaged.request_at
         {
             return;
         }
-        self.maintenance.repairs.damaged.ask_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
+        self.maintenance.repairs.damaged.request_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
         // No peer would respond for a row of a shard that this node has released.
         let stays = self.rules.broken(Mutant::DamageOutlivesShard);
         let damaged = &mut self.maintenance.repairs.damaged.rows;

@@ -152,11 +152,11 @@ impl Replica {
         });
         // The proposer promises last. If the others can still hear the suspect, no replica then rejects its entries.
         for node in set.nodes.iter().filter(|node| **node != me) {
-            self.ask_promise(turn, set, *node);
+            self.send_roster_prepare(turn, set, *node);
         }
     }
 
-    fn ask_promise(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, to: NodeId) {
+    fn send_roster_prepare(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, to: NodeId) {
         let me = self.me.node;
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
@@ -193,7 +193,7 @@ impl Replica {
                 closing,
             } => {
                 self.learn_roster(turn, &known);
-                if !closing.is_some_and(|it| self.spares(turn.now.monotonic, from, it)) {
+                if !closing.is_some_and(|it| self.can_reach_suspect(turn.now.monotonic, from, it)) {
                     self.on_roster_prepare(turn, from, ballot, &known, closing.as_slice());
                 }
             }
@@ -393,7 +393,7 @@ impl Replica {
         if counted >= needed {
             self.choose_roster(turn, &set);
         } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
-            self.ask_promise(turn, &set, me);
+            self.send_roster_prepare(turn, &set, me);
         }
     }
 
@@ -421,7 +421,7 @@ impl Replica {
         }
         // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
         self.store_all_seen(turn);
-        self.ask_accept(turn, set);
+        self.send_roster_accept(turn, set);
     }
 
     /// The roster that the proposer wants, or `None` if that change is not possible.
@@ -471,7 +471,7 @@ impl Replica {
     }
 
     /// Sends accept requests for the proposed roster to all replicas, once this node has the entries up to its ends.
-    fn ask_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+    fn send_roster_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
@@ -645,7 +645,7 @@ impl Replica {
             .into_iter()
             .filter_map(|it| self.own_set(it).cloned());
         for set in sets.collect::<BTreeSet<_>>() {
-            self.ask_accept(turn, &set);
+            self.send_roster_accept(turn, &set);
             let kept = self.membership.rosters.kept.get_mut(&set);
             if let Some(waits) = kept.and_then(|kept| kept.waits.take()) {
                 self.on_roster_accept(turn, waits);

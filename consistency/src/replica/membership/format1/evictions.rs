@@ -22,7 +22,7 @@ pub(crate) struct ReportedEvictions {
     /// For each peer, the eviction of this node's region that it knows.
     mine: BTreeMap<NodeId, Hlc>,
     /// The evictions that this node has not adopted, each with the peers that report it.
-    said: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
+    reporters: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
 }
 
 impl Replica {
@@ -50,12 +50,12 @@ impl Replica {
     }
 
     /// Whether a peer has reported this eviction of this node's region.
-    pub(crate) fn has_told_eviction(&self, node: NodeId, eviction: &Eviction) -> bool {
-        self.membership.hearsay.mine.get(&node) == Some(&eviction.at)
+    pub(crate) fn has_reported_eviction(&self, node: NodeId, eviction: &Eviction) -> bool {
+        self.membership.reported_evictions.mine.get(&node) == Some(&eviction.at)
     }
 
     /// Handles the undecided evictions in a peer's heartbeat.
-    pub(crate) fn hear_undecided_evictions(
+    pub(crate) fn on_undecided_evictions(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
@@ -68,7 +68,7 @@ impl Replica {
         let evictions = &heartbeat.evicted[..];
         let mine = evictions.iter().find(|it| it.region == self.me.region);
         let mine = mine.map_or(Hlc::ZERO, |it| it.at);
-        self.membership.hearsay.mine.insert(from, mine);
+        self.membership.reported_evictions.mine.insert(from, mine);
         // Handle the eviction of the sender's own region first, because it determines whether its other reports count.
         let region = self.topology.region_of(from);
         let mut ordered = evictions.to_vec();
@@ -78,7 +78,7 @@ impl Replica {
             // has lost its data accepts reports from every peer.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
-            if counts && self.believes(turn, from, eviction, evictions) {
+            if counts && self.may_adopt_eviction(turn, from, eviction, evictions) {
                 self.learn_eviction(turn, eviction);
             }
             if !self.is_outdated(from) {
@@ -90,7 +90,7 @@ impl Replica {
     /// Whether to adopt an eviction that a peer reports. It is adopted if the peer is not evicted itself, and every shard keeps a quorum
     /// despite this and the known evictions. Otherwise it is adopted only before the first configuration version, once a quorum reports it.
     /// The peer's evictions then replace the known ones.
-    fn believes(
+    fn may_adopt_eviction(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
@@ -108,16 +108,16 @@ impl Replica {
         if self.configuration().is_some() {
             return false;
         }
-        let said = self
+        let reporters = self
             .membership
-            .hearsay
-            .said
+            .reported_evictions
+            .reporters
             .entry((region, at))
             .or_default();
-        said.insert(from);
-        let said = said.clone();
-        let say = |node: NodeId| said.contains(&node);
-        if !self.all_voters().all(|voters| voters.reached(say)) {
+        reporters.insert(from);
+        let reporters = reporters.clone();
+        let has_reported = |node: NodeId| reporters.contains(&node);
+        if !self.all_voters().all(|voters| voters.reached(has_reported)) {
             return false;
         }
         self.take_over(turn, all.iter().copied());

@@ -34,7 +34,7 @@ impl Replica {
         self.send(turn, to, Message::Readmit(ask));
     }
 
-    fn asked_after_loss(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
+    fn open_recovery_fetch(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
         let loss = self.membership.loss.as_ref()?;
         loss.fetches.open_request(shard, of)
     }
@@ -43,14 +43,14 @@ impl Replica {
     pub(crate) fn on_pulled_whole(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         if !self.may_configure()
             && self.is_hidden(shard)
-            && let Some((round, _)) = self.asked_after_loss(shard, from)
+            && let Some((round, _)) = self.open_recovery_fetch(shard, from)
         {
             self.on_page(turn, from, Page::empty(shard, round, ShardEpoch::default()));
         }
     }
 
     pub(crate) fn on_handover(&mut self, turn: &mut Turn<'_>, from: NodeId, told: Handover) {
-        let asked = self.asked_after_loss(told.shard, from);
+        let asked = self.open_recovery_fetch(told.shard, from);
         let asked = asked.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
         match asked.map(|(round, _)| page_of(told, round)) {
             Some(Ok(page)) => self.on_page(turn, from, page),

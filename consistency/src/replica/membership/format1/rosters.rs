@@ -102,7 +102,7 @@ impl Replica {
         for roster in rosters.into_iter().map(Arc::new) {
             let set = roster.set();
             for shard in self.shards_of(&set) {
-                self.show_roster(shard, &roster);
+                self.record_roster(shard, &roster);
             }
             self.membership.rosters.keep(&set).known = roster;
         }
@@ -137,7 +137,7 @@ impl Replica {
                     .get(set)
                     .map(|it| it.known.clone());
                 if let Some(known) = known.filter(|it| it.is_decided()) {
-                    self.show_roster(*shard, &known);
+                    self.record_roster(*shard, &known);
                 }
             }
         }
@@ -336,7 +336,7 @@ impl Replica {
         }
         let before = self.keep_roster(turn, &set, roster);
         for shard in &shards {
-            self.show_roster(*shard, roster);
+            self.record_roster(*shard, roster);
         }
         if set.has(self.me.node) {
             for shard in &shards {
@@ -409,9 +409,9 @@ impl Replica {
     }
 
     /// Passes a roster to a shard's state.
-    fn show_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
+    fn record_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         if let Some(held) = self.shards.get_mut(&shard) {
-            held.show_roster(shard, roster);
+            held.record_roster(shard, roster);
         }
     }
 

@@ -106,7 +106,10 @@ impl Replica {
     pub(crate) fn record_absent_nodes(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
             if !self.rules.broken(Mutant::AbsentUnwitnessed)
-                && self.peers.get_mut(node).is_some_and(|it| it.see(*seen))
+                && self
+                    .peers
+                    .get_mut(node)
+                    .is_some_and(|it| it.merge_seen(*seen))
             {
                 self.store_seen(turn, *node);
             }
@@ -144,7 +147,7 @@ impl Replica {
                     && vouches
                     && !self.rules.broken(Mutant::AbsentVouchesOn)
                 {
-                    peer.know_at_most(heard);
+                    peer.cap_closed_timestamp(heard);
                 }
             }
         }

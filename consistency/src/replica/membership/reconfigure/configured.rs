@@ -152,7 +152,7 @@ impl Replica {
     }
 
     /// The deciders from which this node must still hear, to be sure that it knows every version that its lost store knew.
-    pub(crate) fn deciders_unheard(&self) -> Vec<NodeId> {
+    pub(crate) fn awaited_deciders(&self) -> Vec<NodeId> {
         let (all, me) = (self.deciders(), self.me.node);
         let read = |node| self.peers.get(&node).filter(|it| it.last_ping.is_some());
         let heard = |node| read(node).is_some() || (node != me && self.is_outdated(node));

@@ -304,7 +304,7 @@ impl Replica {
             self.keep_rolled_back_peers(before, removed);
         }
         let clocks = established(&self.topology, self.membership.configuration.as_ref());
-        self.time.go_by_regions(clocks);
+        self.time.set_regions(clocks);
         self.place_shards(turn);
         if is_other_move && before.under_way.is_some() && self.keeps_history() {
             // The store had to keep all entries of the arriving shards until now.
@@ -504,12 +504,12 @@ impl Replica {
 
     /// Continues the current stage and the deletion of released shards.
     pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
-        self.delete_some(turn);
+        self.delete_next_batch(turn);
         let since = self.moves().since;
         if self.has_stage() && self.votes() && !self.is_removed() {
-            self.transfer_some(turn);
-            self.copy_some_history(turn);
-            self.propose_untaken(turn);
+            self.advance_transfers(turn);
+            self.advance_history_copies(turn);
+            self.propose_unadopted(turn);
             // The calls above may have revealed that this node has lost data.
             if self.votes()
                 && self.membership.moving.done < since
@@ -552,7 +552,7 @@ impl Replica {
         })
     }
 
-    fn delete_some(&mut self, turn: &mut Turn<'_>) {
+    fn delete_next_batch(&mut self, turn: &mut Turn<'_>) {
         let (mut room, mut returns) = (self.batches.shard_deletion_records, false);
         while room > 0
             && let Some((shard, (family, after))) = self.membership.moving.leaving.pop_first()

@@ -257,7 +257,7 @@ impl Replica {
             self.unhide_if_fetched(turn, *shard);
         }
         if !hidden.is_empty() {
-            self.transfer_some(turn);
+            self.advance_transfers(turn);
         }
     }
 
@@ -291,9 +291,9 @@ impl Replica {
             self.plan_votes(turn, lost_before);
         }
         if self.is_recovering_votes() {
-            self.transfer_some(turn);
+            self.advance_transfers(turn);
             if self.has_all_votes()
-                && self.deciders_unheard().is_empty()
+                && self.awaited_deciders().is_empty()
                 && !self.has_blanks()
                 && self.propose_gap(turn)
             {

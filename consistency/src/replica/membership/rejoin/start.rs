@@ -286,7 +286,7 @@ impl Replica {
                 turn.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
             self.set_timer(self.membership.held_back.until, Timer::Answered);
             let sure = VerifiedPrefix {
-                sequence: self.sure_sequence(),
+                sequence: self.sequence_to_remember(),
                 newest: self.membership.opened_newest,
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
@@ -303,7 +303,7 @@ impl Replica {
 
     /// The store sequence that peers must remember for this store. It is at least 1, because peers must always remember that a store is not
     /// empty.
-    fn sure_sequence(&self) -> u64 {
+    fn sequence_to_remember(&self) -> u64 {
         self.membership.opened_sequence.max(1)
     }
 
@@ -311,7 +311,7 @@ impl Replica {
     pub(crate) fn told_sequence(&self, turn: &Turn<'_>) -> u64 {
         let now = self.store_sequence + u64::from(turn.has_written());
         match self.membership.standing {
-            Standing::Asking { .. } => now.min(self.sure_sequence()),
+            Standing::Asking { .. } => now.min(self.sequence_to_remember()),
             Standing::Voting | Standing::Lost => now,
         }
     }
@@ -499,7 +499,7 @@ impl Replica {
             self.membership.loss.is_none(),
             "the startup check cannot end a recovery"
         );
-        if !self.membership.opened_sure || lacks_answers {
+        if !self.membership.previous_start_confirmed || lacks_answers {
             // Peers could not detect it if this store, or the previous start, had lost the end of its log.
             self.open_origin(turn);
         }

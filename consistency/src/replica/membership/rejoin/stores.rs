@@ -134,7 +134,7 @@ impl Replica {
 
     /// The eviction fields of a heartbeat: the eviction after which this store was created, the settled nodes, and the undecided evictions
     /// of format 1.
-    pub(crate) fn told_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
+    pub(crate) fn heartbeat_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
             node: self.me.node,
@@ -235,7 +235,7 @@ impl Replica {
         if self.renewed(from) != at {
             self.set_renewed(turn, from, at);
         }
-        self.hear_undecided_evictions(turn, from, heartbeat);
+        self.on_undecided_evictions(turn, from, heartbeat);
         !self.is_outdated(from) || self.rules.broken(Mutant::OutdatedHeard)
     }
 
@@ -275,7 +275,7 @@ impl Replica {
         };
         let votes = |node: NodeId| {
             let peer = self.peers.get(&node);
-            let agrees = self.is_decided(&eviction) || self.has_told_eviction(node, &eviction);
+            let agrees = self.is_decided(&eviction) || self.has_reported_eviction(node, &eviction);
             agrees && peer.is_some_and(|peer| peer.is_voting(now) && said(peer))
         };
         if self.all_voters().all(|voters| voters.reached(votes)) {

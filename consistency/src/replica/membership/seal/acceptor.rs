@@ -34,7 +34,7 @@ impl Replica {
 
     pub(super) fn on_seal_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
         let Sealing { writer, ballot, .. } = *word;
-        if self.spares(turn.now.monotonic, from, writer) {
+        if self.can_reach_suspect(turn.now.monotonic, from, writer) {
             return;
         }
         if from == writer {
@@ -43,7 +43,7 @@ impl Replica {
         }
         let (mut promised, mut refused) = (Vec::new(), Vec::new());
         for shard in word.tails.iter().map(|it| it.shard) {
-            match self.promising(shard, writer, ballot) {
+            match self.seal_after_promise(shard, writer, ballot) {
                 Some(seal) => {
                     self.keep_seal(turn, shard, writer, seal);
                     promised.push(self.tail_of(shard, writer));
@@ -51,7 +51,7 @@ impl Replica {
                 None => refused.push(shard),
             }
         }
-        self.say_seal(
+        self.send_seal(
             turn,
             from,
             SealAttemptId { writer, ballot },
@@ -77,7 +77,7 @@ impl Replica {
             .map(|it| (self.tail_of(it.shard, writer), it))
             .collect();
         let tails = self.with_entries(turn, asked);
-        self.say_seal(
+        self.send_seal(
             turn,
             from,
             SealAttemptId { writer, ballot },
@@ -123,8 +123,8 @@ impl Replica {
     ) -> Option<bool> {
         let SealAttemptId { writer, ballot } = attempt;
         let shard = tail.shard;
-        let seal = self.promising(shard, writer, ballot)?;
-        let seal = self.knowing(turn, shard, writer, seal, tail.term);
+        let seal = self.seal_after_promise(shard, writer, ballot)?;
+        let seal = self.seal_after_choice(turn, shard, writer, seal, tail.term);
         self.keep_seal(turn, shard, writer, seal);
         for mut run in std::mem::take(&mut tail.runs) {
             let wanted = tail
@@ -188,8 +188,8 @@ impl Replica {
                 None => refused.push(shard),
             }
         }
-        self.say_seal(turn, from, attempt, SealStep::Accepted, accepted);
-        self.say_seal(turn, from, attempt, SealStep::Lacks, lacking);
+        self.send_seal(turn, from, attempt, SealStep::Accepted, accepted);
+        self.send_seal(turn, from, attempt, SealStep::Lacks, lacking);
         self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
@@ -200,10 +200,10 @@ impl Replica {
         let mut is_news = false;
         for tail in &word.tails {
             let shard = tail.shard;
-            let Some(seal) = self.promising(shard, writer, ballot) else {
+            let Some(seal) = self.seal_after_promise(shard, writer, ballot) else {
                 continue;
             };
-            let mut seal = self.knowing(turn, shard, writer, seal, ballot);
+            let mut seal = self.seal_after_choice(turn, shard, writer, seal, ballot);
             if self.apply_tail(turn, tail) && ballot.origin != sealer(writer) {
                 is_news |= seal.chosen_in.replace(self.moves().since).is_none();
                 self.note_assigned(shard);

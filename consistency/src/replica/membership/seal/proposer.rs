@@ -49,7 +49,7 @@ enum SealPhase {
 type TailsByNode = BTreeMap<NodeId, Vec<Tail>>;
 
 impl SealRound {
-    fn hear(&mut self, from: NodeId, tail: &Tail, any_ballot: bool) {
+    fn record_promise(&mut self, from: NodeId, tail: &Tail, any_ballot: bool) {
         debug_assert!(
             self.phase == SealPhase::Promises,
             "a promise cannot change the ends after they are selected"
@@ -118,7 +118,7 @@ impl Replica {
         words: TailsByNode,
     ) {
         for (node, tails) in words {
-            self.say_seal(turn, node, attempt, step, tails);
+            self.send_seal(turn, node, attempt, step, tails);
         }
     }
 
@@ -128,7 +128,7 @@ impl Replica {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
         for shard in shards.iter().copied() {
-            let Some(seal) = self.promising(shard, writer, ballot) else {
+            let Some(seal) = self.seal_after_promise(shard, writer, ballot) else {
                 continue;
             };
             if writer == me {
@@ -150,14 +150,14 @@ impl Replica {
             .insert(writer, SealAttempt { ballot, rounds });
         let attempt = SealAttemptId { writer, ballot };
         self.send_seal_messages(turn, attempt, SealStep::Prepare, words);
-        self.say_seal(turn, me, attempt, SealStep::Promised, own);
+        self.send_seal(turn, me, attempt, SealStep::Promised, own);
         let is_enough = |it: &&ShardId| writer != me && self.is_covered(writer, **it, true);
         let alone = shards
             .iter()
             .filter(is_enough)
             .map(|it| Tail::of(*it))
             .collect();
-        self.say_seal(turn, me, attempt, SealStep::Prepare, alone);
+        self.send_seal(turn, me, attempt, SealStep::Prepare, alone);
     }
 
     /// Whether the promises so far include every entry that may be committed. With `assumed`, this node counts as having promised.
@@ -195,7 +195,7 @@ impl Replica {
                 round.tail.runs = tail.runs;
                 known.push(shard);
             } else if round.phase == SealPhase::Promises {
-                round.hear(from, &tail, any_ballot);
+                round.record_promise(from, &tail, any_ballot);
                 let has_promised = round.promised.contains_key(&me);
                 if self.is_covered(writer, shard, false) {
                     known.push(shard);
@@ -204,11 +204,11 @@ impl Replica {
                 }
             }
         }
-        self.say_seal(turn, me, attempt, SealStep::Prepare, own);
+        self.send_seal(turn, me, attempt, SealStep::Prepare, own);
         if !known.is_empty() {
             // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
             self.store_all_seen(turn);
-            self.ask_for_ends(turn, attempt, &known);
+            self.send_seal_accepts(turn, attempt, &known);
         }
     }
 
@@ -235,7 +235,12 @@ impl Replica {
     }
 
     /// Sends accept requests for shards whose ends are selected. Fetches missing entries first.
-    fn ask_for_ends(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
+    fn send_seal_accepts(
+        &mut self,
+        turn: &mut Turn<'_>,
+        attempt: SealAttemptId,
+        shards: &[ShardId],
+    ) {
         let (mut asks, mut lacks, mut asked) = (TailsByNode::new(), TailsByNode::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(round) = self.round(attempt, shard) else {
@@ -270,7 +275,12 @@ impl Replica {
     }
 
     /// Repeats an accept request, with the entries that the replica lacks.
-    pub(super) fn ask_with_entries(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+    pub(super) fn resend_accept_with_entries(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        word: &Sealing,
+    ) {
         let (attempt, mut asked) = (SealAttemptId::of(word), Vec::new());
         for theirs in &word.tails {
             let is_held = self.seal_of(theirs.shard, word.writer).promised == word.ballot;
@@ -279,7 +289,7 @@ impl Replica {
             asked.extend(round.map(|it| (it.tail.clone(), theirs)));
         }
         let tails = self.with_entries(turn, asked);
-        self.say_seal(turn, from, attempt, SealStep::Accept, tails);
+        self.send_seal(turn, from, attempt, SealStep::Accept, tails);
     }
 
     pub(super) fn on_seal_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
@@ -390,7 +400,7 @@ impl Replica {
             }
         }
         for (term, tails) in terms {
-            self.say_seal(
+            self.send_seal(
                 turn,
                 from,
                 SealAttemptId {

@@ -69,7 +69,7 @@ impl Replica {
         let open = shards.filter(|(_, held)| !held.uncommitted.is_empty());
         let shards: Vec<ShardId> = open.map(|(shard, _)| *shard).collect();
         for shard in shards {
-            if self.logs_nothing(shard) {
+            if self.is_append_blocked(shard) {
                 let rest = self.take_all_rest(turn, shard);
                 let waiting = rest.into_iter().flat_map(|(.., waiting)| waiting);
                 self.refuse_abandoned_writes(turn, waiting);

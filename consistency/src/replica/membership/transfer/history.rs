@@ -87,7 +87,7 @@ impl Replica {
     }
 
     /// Repeats overdue requests and starts on further shards.
-    pub(crate) fn copy_some_history(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn advance_history_copies(&mut self, turn: &mut Turn<'_>) {
         let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);
         let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
         let waiting = self

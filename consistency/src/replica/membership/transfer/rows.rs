@@ -232,7 +232,7 @@ impl Replica {
         }
         turn.note(Note::SnapshotTaken);
         self.forget_copy(turn, shard);
-        self.take_retired(turn, shard, progress.retired);
+        self.adopt_retired(turn, shard, progress.retired);
         let before = self.applied_in(shard);
         self.reach_ends(turn, shard, &progress.ends);
         self.progressed(turn, shard);
@@ -320,14 +320,14 @@ impl Replica {
                 .page_bytes
                 .div_ceil(TRANSFER_ROW_BYTES)
                 .max(1);
-        let (mut forgotten, mut looked_at, mut is_unfinished) = (Vec::new(), None, false);
+        let (mut forgotten, mut last_key, mut is_unfinished) = (Vec::new(), None, false);
         let scanned = turn.scan(Family::Data, &from, &to, &mut |key, value| {
             if room == 0 {
                 is_unfinished = true;
                 return ControlFlow::Break(());
             }
             room -= 1;
-            let key = looked_at.insert(Bytes::copy_from_slice(key)).clone();
+            let key = last_key.insert(Bytes::copy_from_slice(key)).clone();
             let old = |record: Record| record.touched.newest() <= page.retired;
             if !held.contains(&key) && Record::from_record(&value).is_ok_and(old) {
                 forgotten.push(key);
@@ -337,17 +337,17 @@ impl Replica {
         if let Err(damage) = scanned {
             // A damaged row ends the scan, and more rows to delete may follow it.
             is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
-            looked_at = looked_at.max(Some(page.after.clone().max(damage.key.clone())));
+            last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
             self.handle_damage(turn, damage);
         }
         for key in forgotten {
             turn.delete(Family::Data, key);
         }
-        looked_at.filter(|_| is_unfinished)
+        last_key.filter(|_| is_unfinished)
     }
 
     /// Adopts the senders' `retired` watermark after a complete copy.
-    fn take_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
+    fn adopt_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
         if let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks) {
             watermarks.retired = watermarks.retired.max(retired);
             self.keep_watermarks(turn, shard, watermarks);

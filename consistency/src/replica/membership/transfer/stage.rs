@@ -84,7 +84,7 @@ impl Replica {
         let mut due = Transfers::default();
         for shard in self.shards.keys().copied() {
             let asked = self
-                .asked_in_stage(shard)
+                .sources_in_stage(shard)
                 .into_iter()
                 .flat_map(Voters::nodes);
             let asked: BTreeSet<NodeId> = asked
@@ -102,7 +102,7 @@ impl Replica {
     }
 
     /// The holders from which this node must copy a shard in the current stage.
-    fn asked_in_stage(&self, shard: ShardId) -> Option<&Voters> {
+    fn sources_in_stage(&self, shard: ShardId) -> Option<&Voters> {
         let (me, placement) = (self.me.node, &self.shards.get(&shard)?.placement);
         match placement.stage()? {
             _ if !placement.target().contains(me) => None,
@@ -152,17 +152,19 @@ impl Replica {
     /// Whether a shard's initial copy must pause for the move's rate limit. The move timer resumes it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
         // A recovering node is not limited, because it cannot vote in any shard until it has all of them.
-        self.goes_at_rate(shard) && self.membership.transfers.exceeds_rate(now) && !self.is_lost()
+        self.is_rate_limited(shard)
+            && self.membership.transfers.exceeds_rate(now)
+            && !self.is_lost()
     }
 
-    fn goes_at_rate(&self, shard: ShardId) -> bool {
+    fn is_rate_limited(&self, shard: ShardId) -> bool {
         self.is_copying(shard) && !self.membership.transfers.copied.contains(&shard)
     }
 
     /// The rate limit for copying a shard, in bytes per second, while one applies.
     pub(crate) fn copy_rate(&self, shard: ShardId) -> Option<NonZeroU64> {
         let under_way = self.moves().under_way.as_ref()?;
-        self.goes_at_rate(shard).then_some(under_way.max_rate)
+        self.is_rate_limited(shard).then_some(under_way.max_rate)
     }
 
     /// Whether this node's initial copy of a shard is still in progress.

@@ -30,7 +30,7 @@ use crate::version::Ballot;
 
 impl Replica {
     /// Adopts the votes that are newer than this node's, and returns their number. `None` if a needed value was not sent.
-    pub(super) fn take_votes(
+    pub(super) fn adopt_votes(
         &mut self,
         turn: &mut Turn<'_>,
         votes: &[Voted],
@@ -92,7 +92,7 @@ impl Replica {
     }
 
     /// Proposes the rows whose votes could not be adopted, until this node has accepted a newer ballot.
-    pub(crate) fn propose_untaken(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn propose_unadopted(&mut self, turn: &mut Turn<'_>) {
         let rows = self
             .membership
             .transfers

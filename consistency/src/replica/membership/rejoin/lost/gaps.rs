@@ -49,8 +49,8 @@ impl Replica {
         let Some((known, gap)) = self.configuration().zip(gap) else {
             return true;
         };
-        let is_told = known.gaps.get(&me).is_some_and(|it| it.contains(&gap));
-        if !is_told && !self.membership.deciding.has_proposal() {
+        let is_recorded = known.gaps.get(&me).is_some_and(|it| it.contains(&gap));
+        if !is_recorded && !self.membership.deciding.has_proposal() {
             // A session's loss mark relies on gaps entering the configuration in the order of their ends.
             let to = gap.to.max(Hlc(self.newest_gap_end().0 + 1));
             let gap = Gap { to, ..gap };
@@ -59,7 +59,7 @@ impl Replica {
             }
             self.propose_change(turn, Change::Gap(me, gap));
         }
-        is_told
+        is_recorded
     }
 }
 

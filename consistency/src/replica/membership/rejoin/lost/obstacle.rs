@@ -45,7 +45,7 @@ impl Replica {
             (self.needs_votes_of(*node, peer) && !peer.is_voting(now)).then_some(*node)
         };
         let mut silent: BTreeSet<NodeId> = self.peers.iter().filter_map(silent).collect();
-        silent.extend(self.deciders_unheard());
+        silent.extend(self.awaited_deciders());
         if self.awaits_renewal() || self.membership.awaits_gap() {
             let missed = self.deciders_missed(now).into_iter();
             silent.extend(missed.filter(|it| *it != self.me.node));

@@ -17,7 +17,7 @@ use crate::version::Origin;
 
 impl Replica {
     /// Adopts a voter's data about this node's lost store. Returns whether this node has all the entries that the voter listed.
-    pub(crate) fn take_remains(
+    pub(crate) fn adopt_remains(
         &mut self,
         turn: &mut Turn<'_>,
         shard: ShardId,
@@ -81,8 +81,8 @@ impl Replica {
         let above = epochs.fold(self.membership.seen_by_peers, u64::max);
         self.store_sequence = self.store_sequence.max(above);
         self.membership.opened_sequence = self.store_sequence;
-        self.membership.opened_sure = true;
-        self.eventual.recent_mut().end_doubt();
+        self.membership.previous_start_confirmed = true;
+        self.eventual.recent_mut().confirm_watermark();
         self.renew_origin(turn);
         self.membership.standing = Standing::Voting;
         self.store_all_seen(turn);

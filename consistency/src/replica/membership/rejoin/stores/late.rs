@@ -83,11 +83,11 @@ impl Replica {
         };
         let eviction = self.eviction_of(dot.origin.node);
         let since = eviction.is_some_and(|it| register.marker.hlc > it.known);
-        since && self.came_late(shard, dot)
+        since && self.is_late_entry(shard, dot)
     }
 
     /// Whether an entry was written in a region that has been evicted, and never reached this node through the log.
-    pub(crate) fn came_late(&self, shard: ShardId, Dot { origin, seq }: Dot) -> bool {
+    pub(crate) fn is_late_entry(&self, shard: ShardId, Dot { origin, seq }: Dot) -> bool {
         let evicted = self.eviction_of(origin.node).is_some();
         let held = self.shards.get(&shard);
         evicted && held.is_none_or(|held| held.applied(origin) < seq)
