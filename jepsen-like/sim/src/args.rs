@@ -12,6 +12,7 @@ use hansa_jepsen_check::workload::{Levels, Workload};
 use crate::commands::matrix::MatrixOptions;
 use crate::commands::planned::PlannedRuns;
 use crate::commands::{self, Seeds};
+use crate::part::Part;
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
 use crate::sim::scenario::Choice;
@@ -133,6 +134,9 @@ pub struct MatrixArgs {
     /// Run only the combinations whose name, `WORKLOAD LEVELS NEMESIS`, contains this text.
     #[arg(long)]
     only: Option<String>,
+    /// Run only one part of the combinations, such as 2/4. A part does not have to reach every rare code path.
+    #[arg(long, value_name = "NUMBER/COUNT")]
+    part: Option<Part>,
     /// Write all results and the code path coverage to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
@@ -144,13 +148,14 @@ impl MatrixArgs {
     /// # Errors
     /// Fails if no combination matches `--only`, or a file cannot be written.
     pub fn run(self) -> anyhow::Result<bool> {
-        commands::matrix::matrix(&MatrixOptions {
+        let options = MatrixOptions {
             budget: self.budget_seconds.map(Duration::from_secs),
             seed: self.seed,
             load_ms: self.load_seconds * 1000,
             only: self.only,
             json: self.json,
-        })
+        };
+        commands::matrix::run_part(&options, self.part.unwrap_or(Part::WHOLE))
     }
 }
 
@@ -178,11 +183,16 @@ impl ModelArgs {
 #[derive(Args, Debug)]
 pub struct MutantsArgs {
     /// Maximum number of simulated runs per mutant; models run 20 times as many schedules.
-    #[arg(long, default_value_t = 3000)]
+    #[arg(long, default_value_t = commands::mutants::FULL_BUDGET)]
     budget: u64,
     /// Run only the mutants whose name contains this text.
     #[arg(long)]
     pub only: Option<String>,
+    /// Search for only one part of the mutants without a script, such as 2/16, in the models and the simulator.
+    ///
+    /// --budget then limits only the simulator. A mutant that the simulator misses is reported, but is not a failure.
+    #[arg(long, value_name = "NUMBER/COUNT", conflicts_with = "only")]
+    sample: Option<Part>,
     /// Write the results to this file as JSON: each mutant, the checker that detected it, and the number of runs.
     #[arg(long)]
     json: Option<PathBuf>,
@@ -195,7 +205,11 @@ impl MutantsArgs {
     /// # Errors
     /// Fails if no mutant matches `--only`, or the results cannot be written.
     pub fn run(self) -> anyhow::Result<bool> {
-        commands::mutants::mutants(self.budget, self.only.as_deref(), self.create_json()?)
+        let json = self.create_json()?;
+        match self.sample {
+            Some(part) => commands::mutants::sample::run(part, self.budget, json),
+            None => commands::mutants::mutants(self.budget, self.only.as_deref(), json),
+        }
     }
 
     /// Creates the file that `--json` names, if any.

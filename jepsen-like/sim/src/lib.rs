@@ -18,5 +18,6 @@ pub mod args;
 pub mod commands;
 pub mod matrix;
 pub mod model;
+mod part;
 pub mod shrink;
 pub mod sim;

@@ -17,6 +17,7 @@ use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::{Levels, Workload};
 use serde::Serialize;
 
+use crate::part::Part;
 use crate::sim::Run;
 use crate::sim::scenario::{Choice, Scenario};
 
@@ -88,7 +89,7 @@ pub enum State {
         /// Property and explanation.
         violations: Vec<(String, String)>,
     },
-    /// The time budget ended before the cell was run.
+    /// The time budget ended before the cell was run, or the cell belongs to another part.
     NotRun,
     /// The combination is not supported.
     NotApplicable {
@@ -172,12 +173,22 @@ pub struct Options {
 pub fn run(
     options: &Options,
     run_one: impl Fn(&Scenario) -> Run + Clone + Send + 'static,
+    red: impl FnMut(&Place, &Scenario, &Run),
+) -> Matrix {
+    run_part(options, Part::WHOLE, run_one, red)
+}
+
+/// Like [`run`], for one part of the cells. Every part includes all directed runs.
+pub(crate) fn run_part(
+    options: &Options,
+    part: Part,
+    run_one: impl Fn(&Scenario) -> Run + Clone + Send + 'static,
     mut red: impl FnMut(&Place, &Scenario, &Run),
 ) -> Matrix {
     let begun = Instant::now();
     let mut places = Place::all();
-    if let Some(part) = &options.only {
-        places.retain(|place| place.name().contains(part.as_str()));
+    if let Some(text) = &options.only {
+        places.retain(|place| place.name().contains(text.as_str()));
     }
     let mut cells: BTreeMap<Place, Cell> = BTreeMap::new();
     for place in &places {
@@ -185,6 +196,7 @@ pub fn run(
     }
     let mut todo: Vec<Place> = places.clone();
     shuffle(&mut todo, options.seed);
+    let todo = part.select(todo);
     let mut matrix = Matrix {
         seed: options.seed,
         load_ms: options.load_ms,
@@ -215,7 +227,7 @@ pub fn run(
         }
     }
     matrix.cells = cells.into_values().collect();
-    if options.only.is_none() && matrix.count('-') == 0 {
+    if options.only.is_none() && matrix.count('-') == places.len() - todo.len() {
         matrix.run_directed();
     }
     matrix.seconds = begun.elapsed().as_secs_f64();

@@ -8,6 +8,7 @@ use anyhow::Context;
 
 use super::planned;
 use crate::matrix::{self, Options};
+use crate::part::Part;
 use crate::sim;
 
 /// The options of the `matrix` command.
@@ -31,6 +32,11 @@ pub struct MatrixOptions {
 /// # Errors
 /// Fails if no cell matches `only`, or a file cannot be written.
 pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
+    run_part(options, Part::WHOLE)
+}
+
+/// Like [`matrix()`], for one part of the cells.
+pub(crate) fn run_part(options: &MatrixOptions, part: Part) -> anyhow::Result<bool> {
     sim::quiet_panics();
     let run_one = planned::runner(None)?;
     let asked = Options {
@@ -41,7 +47,7 @@ pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
     };
     let mut first_red = None;
     let mut violations = Vec::new();
-    let matrix = matrix::run(&asked, run_one.clone(), |place, scenario, run| {
+    let matrix = matrix::run_part(&asked, part, run_one.clone(), |place, scenario, run| {
         let by = run
             .violations
             .first()
@@ -53,8 +59,8 @@ pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
         }
     });
     if matrix.cells.is_empty() {
-        let part = options.only.as_deref().unwrap_or_default();
-        anyhow::bail!("no cell's name contains {part:?}; names look like `register strong kill`");
+        let text = options.only.as_deref().unwrap_or_default();
+        anyhow::bail!("no cell's name contains {text:?}; names look like `register strong kill`");
     }
     print!("{}", matrix.table());
     for red in &violations {
@@ -81,6 +87,11 @@ pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
         }
     }
     super::print_probes(|name| matrix.probes.get(name).copied().unwrap_or(0));
+    if part != Part::WHOLE {
+        println!(
+            "not run: the matrix cells outside part {part}, and the check that all rare paths are reached: omit --part to run them"
+        );
+    }
     if let Some(path) = &options.json {
         let text = serde_json::to_string_pretty(&matrix)?;
         fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;

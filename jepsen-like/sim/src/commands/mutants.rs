@@ -12,6 +12,11 @@ use crate::model;
 use crate::sim::mutants::Candidate;
 use crate::sim::quiet_panics;
 
+pub(crate) mod sample;
+
+/// The default number of simulated runs per mutant.
+pub(crate) const FULL_BUDGET: u64 = 3000;
+
 /// The number of model schedules that count as one simulator run in the budget.
 const SCHEDULES_PER_RUN: u64 = 20;
 
@@ -48,7 +53,7 @@ pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::R
             only.unwrap_or_default()
         );
     }
-    println!("{:<34} {:<44} simulator", "broken rule", "model");
+    print_header();
     let mut rows = Vec::new();
     for candidate in &candidates {
         let row = search(candidate, budget);
@@ -63,21 +68,28 @@ pub fn mutants(budget: u64, only: Option<&str>, json: Option<File>) -> anyhow::R
     Ok(caught)
 }
 
+fn print_header() {
+    println!("{:<34} {:<44} simulator", "broken rule", "model");
+}
+
 /// Searches for one mutant with the model that knows it, if any, and with the simulator.
 fn search(candidate: &Candidate, budget: u64) -> MutantRow {
-    let rule = candidate.name.clone();
+    MutantRow {
+        model: search_models(&candidate.name, budget),
+        simulator: (!candidate.is_scripted()).then(|| search_simulator(candidate, budget)),
+        processes: None,
+        rule: candidate.name.clone(),
+    }
+}
+
+/// Searches with the model that knows the mutant. Returns `None` if neither model does.
+fn search_models(rule: &str, budget: u64) -> Option<MutantVerdict> {
     let known = model::mutants();
     let is_named = |it: &Mutant| format!("{it:?}") == rule;
     let of_register = known.iter().map(|it| it.0).find(is_named);
     let of_seals = model::seal::MUTANTS.iter().copied().find(is_named);
     let model = of_register.map(|it| search_model(it, budget));
-    let model = model.or_else(|| of_seals.map(|it| search_seal_model(it, budget)));
-    MutantRow {
-        model,
-        simulator: (!candidate.is_scripted()).then(|| search_simulator(candidate, budget)),
-        processes: None,
-        rule,
-    }
+    model.or_else(|| of_seals.map(|it| search_seal_model(it, budget)))
 }
 
 fn search_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {

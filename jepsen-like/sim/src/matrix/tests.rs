@@ -71,3 +71,21 @@ fn cells_beyond_the_time_budget_are_not_run() {
     assert!(matrix.count('-') > 20, "{}", matrix.table());
     assert!(!matrix.never_hit().is_empty());
 }
+
+#[test]
+fn each_cell_runs_in_exactly_one_part() {
+    let options = Options {
+        seed: 1,
+        load_ms: 1_000,
+        budget: None,
+        only: Some("strong calm".to_owned()),
+    };
+    let run_one = |scenario: &Scenario| sim::run_scenario(scenario, Rules::default(), |_| {});
+    let [first, second] =
+        ["1/2", "2/2"].map(|part| run_part(&options, part.parse().unwrap(), run_one, |_, _, _| {}));
+    assert!(first.count('-') > 0 && second.count('-') > 0);
+    for (one, other) in first.cells.iter().zip(&second.cells) {
+        assert_eq!(one.place, other.place);
+        assert_ne!(one.state == State::NotRun, other.state == State::NotRun);
+    }
+}
