@@ -11,10 +11,11 @@
 #                       program that asks this node
 #   cargo install       gives the binary, from git
 #
-#   deploy/test-packages.sh --binary target/debug/hansa [--all] [--require]
+#   deploy/test-packages.sh --binary target/debug/hansa [--all | --skip-builds] [--require]
 #
 #   --binary FILE   the hansa binary
 #   --all           compile the binary of the packaged crates, too: before a release
+#   --skip-builds   skip the program and `cargo install`, which take most of the time
 #   --require       exit 3 when something could not be run, instead of 0
 #
 # Git gives what is committed. Cargo compiles in the checkout's target folder, where most libraries are ready.
@@ -24,7 +25,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 checkout=$(dirname "$here")
-binary='' all=no require=no missing=no work='' node='' step=arguments
+binary='' all=no skip_builds=no require=no missing=no work='' node='' step=arguments
 target=$(realpath "${CARGO_TARGET_DIR:-$checkout/target}")
 
 # shellcheck source=deploy/arguments.sh
@@ -32,7 +33,8 @@ target=$(realpath "${CARGO_TARGET_DIR:-$checkout/target}")
 fail() { say "FAILED at $step: $*"; exit 1; }
 not_run() { printf 'not run: packages: %s\n' "$*"; missing=yes; return 1; }
 
-parse binary "all require" "$@"
+parse binary "all skip-builds require" "$@"
+[[ $all = no || $skip_builds = no ]] || { say "--all and --skip-builds exclude each other"; exit 2; }
 [[ -x $binary ]] || { say "--binary names no program: build one with cargo build --release --package hansa"; exit 2; }
 binary=$(realpath "$binary")
 
@@ -212,7 +214,11 @@ make_packages
 install_package
 read_files
 start_node
-install_binary
-run_programs
+if [[ $skip_builds = yes ]]; then
+    not_run "cargo install, and the programs that use the SDK: left to \`cargo xtask release-check\`" || true
+else
+    install_binary
+    run_programs
+fi
 say ok
 [[ $missing = no || $require = no ]] || exit 3

@@ -1,194 +1,90 @@
-//! `cargo xtask ci` and `cargo xtask fix`: the steps and their order.
+//! `cargo xtask ci`, `release-check` and `fix`: selects the gates, runs them and reports their times.
 //!
-//! To add a gate, add a [`Step`] to [`STEPS`]. A gate only reads: it may write the target folder and nothing else.
+//! `ci` runs the checks for every commit, and takes samples of the longest ones. `release-check` runs everything in full.
+//! [`gates`] lists the gates, and [`rotation`] selects the samples.
 
-use std::env;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Instant;
+mod cpu_time;
+mod gates;
+mod rotation;
 
-use anyhow::Context;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use crate::{documented, end_to_end, tidy};
+pub(crate) use gates::target;
 
-/// The resources that a gate needs. The build machine runs the last two kinds concurrently.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum GateKind {
-    /// Builds the programs that the other gates run.
-    Build,
-    /// The tests.
-    Tests,
-    /// Does not depend on timing, so it can use whatever CPU time is left.
-    Offline,
-    /// Starts real processes. They mostly wait, but need CPU time promptly when they wake.
-    Live,
+use gates::GateKind::{self, Build, Live, Offline, Release, Tests};
+use gates::{GATES, Gate, RELEASE_ONLY, Scope, cargo, succeeds};
+use rotation::Rotation;
+
+/// The gates that a command line selects.
+pub(crate) struct Selection {
+    gates: Vec<&'static Gate>,
+    is_full: bool,
 }
 
-/// One gate.
-struct Step(&'static str, GateKind, GateAction);
-
-/// The command that a gate runs.
-enum GateAction {
-    /// `cargo` with these arguments.
-    Cargo(&'static [&'static str]),
-    /// `hansa-jepsen` from the `build` gate, which is optimized and has assertions enabled.
-    Harness(&'static [&'static str]),
-    /// The harness commands that the documentation shows.
-    Documented,
-    /// The slow tests.
-    EndToEnd,
-    /// The repository rules, checked in this process.
-    Tidy,
-}
-
-/// The gates that every change must pass, in order. The offline gates start with the harness, because cargo runs one build at
-/// a time and the concurrent `cargo test` should go first.
-const STEPS: &[Step] = &[
-    Step("build", GateKind::Build, GateAction::Cargo(BUILD)),
-    Step("test", GateKind::Tests, GateAction::Cargo(TEST)),
-    Step("fmt", GateKind::Offline, GateAction::Cargo(FMT)),
-    Step("sim", GateKind::Offline, GateAction::Harness(SIM)),
-    Step("model", GateKind::Offline, GateAction::Harness(MODEL)),
-    Step("clippy", GateKind::Offline, GateAction::Cargo(CLIPPY)),
-    Step(
-        "clippy-slow",
-        GateKind::Offline,
-        GateAction::Cargo(CLIPPY_END_TO_END),
-    ),
-    Step("compat", GateKind::Offline, GateAction::Cargo(COMPAT)),
-    Step("doc", GateKind::Offline, GateAction::Cargo(DOC)),
-    Step("tidy", GateKind::Offline, GateAction::Tidy),
-    Step(
-        "test-mutants",
-        GateKind::Offline,
-        GateAction::Cargo(TEST_MUTANTS),
-    ),
-    Step("end-to-end", GateKind::Live, GateAction::EndToEnd),
-    Step("run", GateKind::Live, GateAction::Harness(RUN)),
-    Step("features", GateKind::Live, GateAction::Harness(FEATURES)),
-    Step("sdk", GateKind::Live, GateAction::Harness(SDK)),
-    Step("matrix", GateKind::Live, GateAction::Harness(MATRIX)),
-    Step("documented", GateKind::Live, GateAction::Documented),
-];
-
-/// Optimizes the harness and the storage engines.
-const OPTIMIZED: &str = "--config=.cargo/gates.toml";
-
-/// Builds the tests, the harness and the product that it starts.
-const BUILD: &[&str] = &["test", OPTIMIZED, "--workspace", "--no-run", "--locked"];
-const TEST: &[&str] = &["test", OPTIMIZED, "--workspace", "--locked"];
-/// Type-checks the frozen program of each release against today's crates (`compat/README.md`).
-const COMPAT: &[&str] = &["check", "--workspace", "--test", "release_*", "--locked"];
-const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
-const DOC: &[&str] = &["doc", "--workspace", "--no-deps", "--locked"];
-
-/// With this number of seeds, `sim` adds enough runs to reach every profile at least three times.
-const SIM: &[&str] = &["sim", "--seeds", "120"];
-const MODEL: &[&str] = &["model", "--schedules", "100000"];
-const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
-
-/// The fixed steps of the feature run.
-const FEATURES: &[&str] = &[
-    "features",
-    "--seed",
-    "1",
-    "--out",
-    "target/jepsen-features",
-    "--replace",
-];
-
-/// The fixed steps of the SDK run.
-const SDK: &[&str] = &[
-    "sdk",
-    "--seed",
-    "1",
-    "--out",
-    "target/jepsen-sdk",
-    "--replace",
-];
-
-/// Real processes for one minute.
-const RUN: &[&str] = &[
-    "run",
-    "--time",
-    "60",
-    "--seed",
-    "1",
-    "--out",
-    "target/jepsen-run",
-    "--replace",
-];
-
-/// Clippy, with warnings as errors. With mutants enabled, it sees all code except the few stubs that replace them.
-const CLIPPY: &[&str] = &[
-    "clippy",
-    "--workspace",
-    "--features",
-    "hansa-jepsen/mutants,hansa/mutants",
-    "--all-targets",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
-
-/// `--all-targets` does not include the test targets that `cargo test` skips.
-const CLIPPY_END_TO_END: &[&str] = &[
-    "clippy",
-    "--workspace",
-    "--features",
-    "hansa-jepsen/mutants,hansa/mutants",
-    "--test",
-    "end_to_end",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
-
-/// The core's tests that exist only with the `mutants` feature. The other gates do not build them, so a failure would go
-/// unnoticed. The mutant tests of the canaries, the harness and the node are run by hand (`docs/internals/mutants.md`).
-const TEST_MUTANTS: &[&str] = &[
-    "test",
-    "--package",
-    "hansa-consistency",
-    "--features",
-    "mutants",
-    "--test",
-    "integration",
-    "--locked",
-    "--",
-    "broken",
-    "noticed",
-    "--skip",
-    "canaries::",
-];
-
-/// Runs every gate of these kinds, and continues after a failure so that one run reports everything. Returns true if all
-/// passed.
-pub(crate) fn run(root: &Path, kinds: &[GateKind]) -> anyhow::Result<bool> {
-    let mut results = Vec::new();
-    for Step(name, _, work) in STEPS.iter().filter(|step| kinds.contains(&step.1)) {
-        println!("xtask: {name}");
-        let began = Instant::now();
-        let passed = match work {
-            GateAction::Cargo(arguments) => cargo(root, arguments)?,
-            GateAction::Harness(arguments) => succeeds(harness(root, arguments))?,
-            GateAction::Documented => documented::run(root, &target(root))?,
-            GateAction::EndToEnd => end_to_end::run(root, OPTIMIZED)?,
-            GateAction::Tidy => tidy::run(root)?,
+impl Selection {
+    /// Parses a command line that starts with `ci` or `release-check`. Returns `None` for any other command, for an unknown
+    /// option, and for a gate that the command does not have.
+    pub(crate) fn parse(words: &[&str]) -> Option<Selection> {
+        let (kinds, rest): (&[GateKind], &[&str]) = match words {
+            ["release-check", rest @ ..] => (&[Build, Tests, Offline, Live, Release], rest),
+            ["ci", "--no-tests", rest @ ..] => (&[Build, Offline, Live], rest),
+            ["ci", "--offline", rest @ ..] => (&[Offline], rest),
+            ["ci", "--live", rest @ ..] => (&[Live], rest),
+            ["ci", rest @ ..] => (&[Build, Tests, Offline, Live], rest),
+            _ => return None,
         };
-        results.push((name, passed, began.elapsed()));
+        let (runs_named, names) = match rest {
+            [] => (false, rest),
+            ["--only", names @ ..] if !names.is_empty() => (true, names),
+            ["--skip", names @ ..] if !names.is_empty() => (false, names),
+            _ => return None,
+        };
+        let mut gates: Vec<&Gate> = GATES.iter().filter(|it| kinds.contains(&it.kind)).collect();
+        let are_known = names
+            .iter()
+            .all(|name| gates.iter().any(|it| it.name == *name));
+        gates.retain(|gate| names.contains(&gate.name) == runs_named);
+        let is_full = kinds.contains(&Release);
+        are_known.then_some(Selection { gates, is_full })
     }
-    println!("xtask: summary");
-    for (name, passed, time) in &results {
-        let verdict = if *passed { "ok" } else { "FAILED" };
-        println!("  {name:<14} {verdict:<6} {:>7.1} s", time.as_secs_f64());
+}
+
+/// Runs the selected gates, and continues after a failure so that one run reports everything. Returns true if all passed.
+pub(crate) fn run(root: &Path, selection: &Selection) -> anyhow::Result<bool> {
+    let scope = if selection.is_full {
+        Scope::Full
+    } else {
+        let rotation = Rotation::find(root)?;
+        let (variable, number) = (rotation::VARIABLE, rotation.0);
+        println!("xtask: rotation: set {variable}={number} to run the same samples again");
+        Scope::Commit(rotation)
+    };
+    let (mut summary, mut all_passed) = (Vec::new(), true);
+    for gate in &selection.gates {
+        println!("xtask: {}", gate.name);
+        let (began, cpu_before) = (Instant::now(), cpu_time::used());
+        let passed = gate.run(root, scope)?;
+        let cpu = cpu_time::used().zip(cpu_before);
+        let cpu = cpu.map(|(after, before)| after.saturating_sub(before));
+        summary.push(summary_line(gate.name, passed, began.elapsed(), cpu));
+        all_passed &= passed;
     }
-    println!(
-        "not run: xtask mutants: it takes many minutes; run it when you change the protocol (CONTRIBUTING.md)"
-    );
-    Ok(results.iter().all(|(_, passed, _)| *passed))
+    println!("xtask: summary\n{}", summary.join("\n"));
+    if !selection.is_full {
+        for check in RELEASE_ONLY {
+            println!("not run: {check}: left to `cargo xtask release-check`");
+        }
+    }
+    Ok(all_passed)
+}
+
+/// Formats the result of a gate. `.ci/run` parses this line.
+fn summary_line(name: &str, passed: bool, wall: Duration, cpu: Option<Duration>) -> String {
+    let verdict = if passed { "ok" } else { "FAILED" };
+    let cpu = cpu.map_or_else(|| "?".to_owned(), |it| format!("{:.1}", it.as_secs_f64()));
+    let wall = wall.as_secs_f64();
+    format!("  {name:<14} {verdict:<6} {wall:>7.1} s wall {cpu:>7} s CPU")
 }
 
 /// Applies clippy's automatic fixes, and formats every crate. Modifies source files. Returns true if both steps succeeded.
@@ -201,95 +97,65 @@ pub(crate) fn fix(root: &Path) -> anyhow::Result<bool> {
         "--allow-dirty",
         "--allow-staged",
     ];
-    let fixed = cargo(root, &clippy)?;
+    let fixed = succeeds(cargo(root).args(clippy))?;
     // Formatting comes last, because clippy's fixes may leave unformatted lines.
-    let formatted = cargo(root, &["fmt", "--all"])?;
+    let formatted = succeeds(cargo(root).args(["fmt", "--all"]))?;
     Ok(fixed && formatted)
-}
-
-/// Runs cargo in `root` with its output passed through. True when it exited with 0.
-fn cargo(root: &Path, arguments: &[&str]) -> anyhow::Result<bool> {
-    let mut command = Command::new("cargo");
-    command.current_dir(root).args(arguments);
-    if arguments == DOC {
-        command.env("RUSTDOCFLAGS", "-D warnings");
-    }
-    succeeds(command)
-}
-
-/// Returns cargo's target directory.
-pub(crate) fn target(root: &Path) -> PathBuf {
-    env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from)
-}
-
-/// Returns a command that runs `hansa-jepsen` in `root`.
-fn harness(root: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(target(root).join("debug").join("hansa-jepsen"));
-    command.current_dir(root).args(arguments);
-    command
-}
-
-/// True when the command exited with 0; an error when it could not be started.
-fn succeeds(mut command: Command) -> anyhow::Result<bool> {
-    let status = command.status();
-    let status = status.with_context(|| format!("cannot start {command:?}"))?;
-    Ok(status.success())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::process::Stdio;
-
     use super::*;
 
-    fn names(kind: GateKind) -> Vec<&'static str> {
-        let steps = STEPS.iter().filter(|step| step.1 == kind);
-        steps.map(|step| step.0).collect()
+    /// The names of the gates that a command line selects.
+    fn selected(line: &str) -> Option<String> {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let selection = Selection::parse(&words)?;
+        let names: Vec<&str> = selection.gates.iter().map(|gate| gate.name).collect();
+        Some(names.join(" "))
     }
 
     #[test]
     fn no_gate_is_missing_and_the_build_comes_first() {
-        assert_eq!((STEPS[0].0, STEPS[0].1), ("build", GateKind::Build));
-        assert_eq!(names(GateKind::Tests), ["test"]);
+        assert!(selected("ci").unwrap().starts_with("build test fmt "));
+        assert!(selected("ci --no-tests").unwrap().starts_with("build fmt "));
         assert_eq!(
-            names(GateKind::Offline),
-            [
-                "fmt",
-                "sim",
-                "model",
-                "clippy",
-                "clippy-slow",
-                "compat",
-                "doc",
-                "tidy",
-                "test-mutants"
-            ]
+            selected("ci --offline").unwrap(),
+            "fmt sim model clippy clippy-slow check compat doc tidy mutants"
         );
         assert_eq!(
-            names(GateKind::Live),
-            [
-                "end-to-end",
-                "run",
-                "features",
-                "sdk",
-                "matrix",
-                "documented"
-            ]
+            selected("ci --live").unwrap(),
+            "end-to-end run features sdk matrix documented"
         );
     }
 
     #[test]
-    fn a_failing_command_is_reported_as_failed() {
-        let quiet = |argument: &str| {
-            let mut command = Command::new("cargo");
-            command
-                .arg(argument)
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            succeeds(command).expect("cargo starts")
-        };
-        assert!(quiet("--version"));
-        assert!(!quiet("--no-such-flag"));
-        assert!(succeeds(Command::new("./no/such/program")).is_err());
+    fn the_release_check_runs_every_gate_and_ends_with_the_mutants() {
+        let names = selected("release-check").unwrap();
+        assert_eq!(names.split(' ').count(), GATES.len());
+        assert!(names.ends_with(" test-mutants mutants node-mutants"));
+        assert!(Selection::parse(&["release-check"]).unwrap().is_full);
+        assert!(!Selection::parse(&["ci"]).unwrap().is_full);
+    }
+
+    #[test]
+    fn gates_are_selected_by_name_and_unknown_names_are_rejected() {
+        assert_eq!(selected("ci --only tidy fmt").unwrap(), "fmt tidy");
+        assert_eq!(
+            selected("ci --live --skip end-to-end").unwrap(),
+            "run features sdk matrix documented"
+        );
+        for line in ["ci --only", "ci --only sink", "ci --skip x", "ci x", "fix"] {
+            assert_eq!(selected(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_summary_has_the_wall_time_and_the_cpu_time() {
+        let seconds = Duration::from_secs;
+        assert_eq!(
+            summary_line("sim", false, seconds(12), Some(seconds(20))),
+            "  sim            FAILED    12.0 s wall    20.0 s CPU"
+        );
     }
 }

@@ -27,9 +27,9 @@ const LARGE_OPTIONS: [(&str, &str); 3] =
 /// External programs that a benchmark may need, each after the argument that selects it.
 const NEEDED: [(&str, &str); 2] = [("etcd", "etcd"), ("redis", "redis-server")];
 
-/// Runs every documented command with the most recently built harness, in a directory below `target`. Returns true if all commands
+/// Runs the documented commands with the most recently built binaries, in a directory below `target`. Returns true if all commands
 /// exit with code 0.
-pub(crate) fn run(root: &Path, target: &Path) -> anyhow::Result<bool> {
+pub(crate) fn run(root: &Path, target: &Path, with_benchmarks: bool) -> anyhow::Result<bool> {
     let folder = target.join("documented");
     if folder.exists() {
         fs::remove_dir_all(&folder)?;
@@ -43,14 +43,14 @@ pub(crate) fn run(root: &Path, target: &Path) -> anyhow::Result<bool> {
         let found = commands(&text);
         anyhow::ensure!(!found.is_empty(), "{document} shows no command");
         for words in found {
-            if let Some(why) = left_out(words) {
+            if let Some(why) = left_out(words, with_benchmarks) {
                 println!("not run: hansa-jepsen {words}: {why}");
                 continue;
             }
             println!("xtask: hansa-jepsen {words}");
             // A shell splits the arguments and handles any output redirection.
             let status = Command::new("bash")
-                .args(["-c", &format!("\"$0\" {}", shorter(words))])
+                .args(["-c", &format!("\"$0\" {}", shorter(&without_binary(words)))])
                 .arg(&harness)
                 .current_dir(&folder)
                 .status()?;
@@ -67,6 +67,11 @@ fn commands(document: &str) -> Vec<&str> {
         Some(words)
     });
     calls.collect()
+}
+
+/// Removes `--bin FILE`, so that the command starts the `hansa` that was built with the harness.
+fn without_binary(words: &str) -> String {
+    take_option(words, "--bin").1.trim_start().to_owned()
 }
 
 /// Shortens a command, because this gate checks only that it works. A benchmark without `--time` runs each load for a second.
@@ -104,9 +109,12 @@ fn take_option<'a>(options: &'a str, name: &str) -> (Option<&'a str>, String) {
 }
 
 /// Returns the reason for skipping a command, or `None` if it should run.
-fn left_out(words: &str) -> Option<String> {
+fn left_out(words: &str, with_benchmarks: bool) -> Option<String> {
     if words.contains(TOO_LONG) {
         return Some("it takes many minutes".to_owned());
+    }
+    if !with_benchmarks && words.starts_with("bench") {
+        return Some("left to `cargo xtask release-check`".to_owned());
     }
     let path = env::var_os("PATH").unwrap_or_default();
     let is_there = |program: &str| env::split_paths(&path).any(|it| it.join(program).exists());
@@ -128,8 +136,15 @@ mod tests {
             "bench --warm-up 1 --time 1 --mix b"
         );
         assert_eq!(shorter("run --time 60"), "run --time 15");
-        assert!(left_out("bench --bars --json").is_some());
-        assert_eq!(left_out("run --time 60"), None);
+        assert_eq!(without_binary("bench --bin a/b --mix b"), "bench --mix b");
+    }
+
+    #[test]
+    fn benchmarks_run_only_on_request_and_never_with_their_targets() {
+        assert!(left_out("bench --bars --json", true).is_some());
+        assert!(left_out("bench --mix b", false).is_some());
+        assert_eq!(left_out("bench --mix b", true), None);
+        assert_eq!(left_out("run --time 60", false), None);
     }
 
     #[test]

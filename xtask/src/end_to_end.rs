@@ -12,10 +12,11 @@ use serde_json::Value;
 /// The name of the test target in each crate that has slow tests.
 const TARGET: &str = "end_to_end";
 
-/// Builds the slow tests with cargo's option `config`, and runs them all. Returns whether all passed.
-pub(crate) fn run(root: &Path, config: &str) -> anyhow::Result<bool> {
+/// Builds the slow tests with cargo's `options`, and runs the tests that `filters` select. Returns whether all passed.
+pub(crate) fn run(root: &Path, options: &[&str], filters: &[&str]) -> anyhow::Result<bool> {
     let built = Command::new("cargo")
-        .args(["test", config, "--workspace", "--locked", "--no-run"])
+        .args(["test", "--no-run"])
+        .args(options)
         .args(["--test", TARGET, "--test", "integration"])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(root)
@@ -28,6 +29,7 @@ pub(crate) fn run(root: &Path, config: &str) -> anyhow::Result<bool> {
         // With `--show-output`, a test can report what the machine did not permit.
         let status = Command::new(&executable)
             .arg("--show-output")
+            .args(filters)
             .current_dir(package)
             .status();
         passed &= status

@@ -1,6 +1,7 @@
 //! Repository checks and packaging, run as `cargo xtask COMMAND`. A *gate* is one check that a change must pass.
 //!
-//! - `cargo xtask ci` runs every gate. It writes only to the target directory.
+//! - `cargo xtask ci` runs the gates for a commit. It writes only to the target directory.
+//! - `cargo xtask release-check` runs every gate in full.
 //! - `cargo xtask fix` formats the code and applies clippy's automatic fixes.
 //! - `cargo xtask tidy` checks the repository rules that the compiler cannot check; see [`tidy`].
 //! - `cargo xtask dist` builds the release packages; see [`dist`].
@@ -9,7 +10,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `ci.rs`: the list of gates and their order.
+//! 1. `ci/gates.rs`: the list of gates and their order. `ci.rs` runs them.
 //! 2. `end_to_end.rs`: the gate that runs the slow tests.
 //! 3. `documented.rs`: the gate that runs the harness commands shown in the documentation.
 //! 4. `tidy/`: the repository rules.
@@ -30,29 +31,29 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use ci::GateKind::{self, Build, Live, Offline, Tests};
-
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  ci [--no-tests]  Run all checks in order, without changing source files
+  ci [--no-tests]  Run the checks for a commit, without changing source files
   ci --offline     Run the timing-independent checks (build the tests first)
   ci --live        Run the checks that start real processes (build the tests first)
+  release-check    Run all checks in full, which takes hours
   fix              Run cargo fmt and clippy --fix, which change source files
   tidy             Check dependency rules, core purity, banned text and docs
   dist [--binary FILE] [--out DIR]
                    Build a .tar.gz, a .deb and the crates in target/packages. Without
-                   --binary, this first builds the release binary, which is slow";
+                   --binary, this first builds the release binary, which is slow
+
+ci and release-check accept a last option, --only GATE... or --skip GATE..., to select gates
+by name. CONTRIBUTING.md lists the gates.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let gates = |kinds: &[GateKind]| workspace_root().and_then(|root| ci::run(&root, kinds));
     let outcome = match words.as_slice() {
-        ["ci"] => gates(&[Build, Tests, Offline, Live]),
-        ["ci", "--no-tests"] => gates(&[Build, Offline, Live]),
-        ["ci", "--offline"] => gates(&[Offline]),
-        ["ci", "--live"] => gates(&[Live]),
+        line if let Some(selection) = ci::Selection::parse(line) => {
+            workspace_root().and_then(|root| ci::run(&root, &selection))
+        }
         ["fix"] => workspace_root().and_then(|root| ci::fix(&root)),
         ["tidy"] => workspace_root().and_then(|root| tidy::run(&root)),
         ["dist", rest @ ..] if let Some(options) = dist::Options::read(rest) => {
