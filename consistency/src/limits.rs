@@ -77,6 +77,19 @@ pub const ROW_QUEUE_MAX: usize = 1024;
 /// The maximum number of requests in progress at one replica. Further requests are rejected as overloaded.
 pub const OPEN_REQUESTS_MAX: usize = 65_536;
 
+/// The number of requests that are remembered for each peer that forwards requests, so that a duplicate message is not served twice.
+pub(crate) const SERVED_FORWARDS_MAX: usize = 4096;
+
+/// The maximum number of remembered answers to eventual and session writes. Only the latest answer for each session and row is kept.
+pub(crate) const RECENT_ANSWERS_MAX: usize = 65_536;
+
+/// The maximum number of sessions for which the highest request number is remembered after its answer was evicted. A client
+/// uses one session per concurrent call, so the sessions that write often stay in the table.
+pub(crate) const RECENT_SESSIONS_MAX: usize = 65_536;
+
+/// The maximum number of remembered requests that other nodes accepted, and that a client may still retry here.
+pub(crate) const FOREIGN_REQUEST_IDS_MAX: usize = 65_536;
+
 /// The number of sessions whose latest request ID a strong row records.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 

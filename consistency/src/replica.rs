@@ -59,6 +59,7 @@
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
 //! | `batches.rs` | The sizes that divide long work into steps |
+//! | `caps.rs` | The caps on queues and tables |
 //! | `audit.rs` | A comparison of the state in memory with the store, for tests |
 //! | `status.rs` | The status that operators see |
 
@@ -66,6 +67,7 @@ mod admission;
 mod audit;
 mod batches;
 mod bookkeeping;
+mod caps;
 mod damage;
 mod dispatch;
 mod eventual;
@@ -316,6 +318,9 @@ impl Replica {
     /// Replaces the default sizes of steps and messages. The nodes of a cluster may use different sizes.
     pub fn set_batch_sizes(&mut self, batches: BatchSizes) {
         self.batches = batches;
+        self.eventual.recent_mut().set_caps(&batches.caps);
+        self.maintenance
+            .set_conflict_log_bytes(batches.caps.conflict_log_bytes);
     }
 
     /// The store sequence. Directly after [`Replica::open`], this is the value that was read from the store.

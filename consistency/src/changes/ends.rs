@@ -176,3 +176,24 @@ impl ChangeReader<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+
+    #[test]
+    fn index_of_expiries_rejects_only_rows_beyond_its_limit() {
+        let row = |it: usize| Row::new(KeyspaceId(0), 1, &it.to_be_bytes(), b"", None).unwrap();
+        let mut ends = Ends::default();
+        for number in 0..ENDS_MAX {
+            assert!(ends.set(&row(number), Hlc(1)).is_ok());
+        }
+        // A new expiry time and a removal do not add a row.
+        assert!(ends.set(&row(0), Hlc(2)).is_ok());
+        assert!(ends.set(&row(1), Hlc::ZERO).is_ok());
+        assert!(ends.set(&row(ENDS_MAX), Hlc(1)).is_ok());
+        let beyond = ends.set(&row(1), Hlc(1));
+        assert!(matches!(beyond, Err(ChangesError::TooManyEnds)));
+    }
+}

@@ -2,6 +2,8 @@
 
 use crate::limits;
 
+use super::caps::Caps;
+
 /// How much work a replica does in one step, or puts into one message.
 ///
 /// Nodes use the defaults. Tests use smaller sizes, so that a few rows take the same paths as millions of rows do in production. Every
@@ -57,6 +59,9 @@ pub struct BatchSizes {
     pub spread_scan_shards: usize,
     /// Request IDs in one stored page of an accepted value, on average.
     pub request_ids_per_page: usize,
+    /// The caps on queues and tables, for tests. They are not part of the compatibility promise.
+    #[doc(hidden)]
+    pub caps: Caps,
 }
 
 impl Default for BatchSizes {
@@ -85,6 +90,7 @@ impl Default for BatchSizes {
             spread_scan_bytes: limits::SPREAD_SCAN_BYTES,
             spread_scan_shards: limits::SPREAD_SCAN_SHARDS,
             request_ids_per_page: limits::REQUEST_IDS_PER_PAGE,
+            caps: Caps::default(),
         }
     }
 }

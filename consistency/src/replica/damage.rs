@@ -20,7 +20,9 @@ impl Replica {
         };
         let message = format!("{damage}; try another node ({help})");
         match damage.family {
-            Family::Data => self.maintenance.remember_damaged(&damage.key),
+            Family::Data => self
+                .maintenance
+                .remember_damaged(&damage.key, self.batches.caps.damaged_rows),
             _ => self.membership.lose_vote(turn),
         }
         self.damage = Some(damage);

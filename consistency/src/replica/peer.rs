@@ -9,19 +9,16 @@ use crate::configuration::StoreName;
 use crate::eviction::Renewed;
 use crate::key::{RegionId, ShardId};
 use crate::limits::{
-    DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EARLY_PUSHES_MAX, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS,
-    LAGS_PER_PEER_MAX, PEER_SILENT_MS, PULLS_PER_PEER_MAX, REPLICA_GONE_MS, REPLICA_SILENT_MS,
-    ROUND_TRIP_UNKNOWN_MS, SESSION_PULLS_PER_PEER_MAX,
+    DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS, PEER_SILENT_MS,
+    REPLICA_GONE_MS, REPLICA_SILENT_MS, ROUND_TRIP_UNKNOWN_MS,
 };
 use crate::message::{Echo, Place, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
+use super::caps::Caps;
 use super::tally::{StatementCursor, since};
 use super::trips::Trips;
-
-/// The number of forwarded requests that are remembered, so that a duplicate message is not served twice.
-const SERVED_KEPT: usize = 4096;
 
 /// The time after which an unanswered pull may be repeated.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -296,13 +293,13 @@ impl Peer {
     }
 
     /// Records a forwarded request, and returns whether it is new. A request that is older than all remembered ones counts as a duplicate.
-    pub(crate) fn first_forward(&mut self, number: u64) -> bool {
-        let full = self.served.len() >= SERVED_KEPT;
+    pub(crate) fn first_forward(&mut self, number: u64, served_max: usize) -> bool {
+        let full = self.served.len() >= served_max;
         if full && self.served.first().is_some_and(|oldest| number < *oldest) {
             return false;
         }
         let first = self.served.insert(number);
-        if self.served.len() > SERVED_KEPT {
+        if self.served.len() > served_max {
             self.served.pop_first();
         }
         first
@@ -492,13 +489,13 @@ impl Peer {
 
     /// Records an applied push. If no push is missing since the peer's newest heartbeat, this advances the peer's closed
     /// timestamp in all shards. Returns whether it advanced.
-    pub(crate) fn follow(&mut self, place: Place, over_gaps: bool) -> bool {
+    pub(crate) fn follow(&mut self, place: Place, over_gaps: bool, early_max: usize) -> bool {
         let heard = self.whole && self.last_ping.map(|(ping, _)| ping) == Some(place.after);
         if !self.votes || !(heard || over_gaps) || place.number <= self.followed {
             return false;
         }
         if place.number > self.followed + 1 && !over_gaps {
-            if self.early.len() < EARLY_PUSHES_MAX {
+            if self.early.len() < early_max {
                 self.early.insert(place.number, place.complete);
             }
             return false;
@@ -563,8 +560,8 @@ impl Peer {
     }
 
     /// Queues a pull of a shard in which the peer is ahead.
-    pub(crate) fn lags_in(&mut self, shard: ShardId, lag: Seq) {
-        if self.lags.len() < LAGS_PER_PEER_MAX || self.lags.contains_key(&shard) {
+    pub(crate) fn lags_in(&mut self, shard: ShardId, lag: Seq, lags_max: usize) {
+        if self.lags.len() < lags_max || self.lags.contains_key(&shard) {
             self.lags.insert(shard, lag);
         }
     }
@@ -584,8 +581,13 @@ impl Peer {
     }
 
     /// Dequeues the shard with the largest lag that is not in `but`, if the limit allows another pull.
-    pub(crate) fn next_lag(&mut self, now: Duration, but: &BTreeSet<ShardId>) -> Option<ShardId> {
-        if !self.may_pull(now, PullPurpose::Repair) {
+    pub(crate) fn next_lag(
+        &mut self,
+        now: Duration,
+        but: &BTreeSet<ShardId>,
+        caps: &Caps,
+    ) -> Option<ShardId> {
+        if !self.may_pull(now, PullPurpose::Repair, caps) {
             return None;
         }
         let lags = self.lags.iter().filter(|(shard, _)| !but.contains(shard));
@@ -595,13 +597,13 @@ impl Peer {
         Some(shard)
     }
 
-    fn may_pull(&mut self, now: Duration, purpose: PullPurpose) -> bool {
+    fn may_pull(&mut self, now: Duration, purpose: PullPurpose, caps: &Caps) -> bool {
         self.pulls.retain(|_, pull| now < pull.since + PULL_TIMEOUT);
         let same = self.pulls.values().filter(|it| it.purpose == purpose);
         let same = same.count();
         same < match purpose {
-            PullPurpose::Repair => PULLS_PER_PEER_MAX,
-            PullPurpose::Session => SESSION_PULLS_PER_PEER_MAX,
+            PullPurpose::Repair => caps.pulls,
+            PullPurpose::Session => caps.session_pulls,
         }
     }
 
@@ -611,8 +613,9 @@ impl Peer {
         shard: ShardId,
         now: Duration,
         purpose: PullPurpose,
+        caps: &Caps,
     ) -> bool {
-        if !self.may_pull(now, purpose) || self.pulls.contains_key(&shard) {
+        if !self.may_pull(now, purpose, caps) || self.pulls.contains_key(&shard) {
             return false;
         }
         self.pulled += 1;
@@ -704,5 +707,17 @@ mod tests {
         assert_eq!(stated.upto, since(0), "heartbeat 6 was partial");
         stated.echoed(7);
         assert_eq!(stated.upto, since(7));
+    }
+
+    #[test]
+    fn echo_of_an_evicted_heartbeat_measures_no_round_trip() {
+        let mut peer = Peer::new(RegionId(0), Vec::new());
+        let sent_at = Duration::from_millis;
+        for ping in 1..=PINGS_KEPT as u64 + 1 {
+            peer.sent_ping(ping, None, sent_at(ping));
+        }
+        let (held, now) = (Duration::ZERO, Duration::from_secs(1));
+        assert_eq!(peer.take_echo(1, held, now), None);
+        assert_eq!(peer.take_echo(2, held, now), Some(sent_at(2)));
     }
 }

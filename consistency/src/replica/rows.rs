@@ -75,7 +75,8 @@ impl Replica {
         }
         if before.as_ref() != Some(&joined) {
             let now = turn.now.monotonic;
-            self.eventual.note_row_changed(row, &joined, now);
+            self.eventual
+                .note_row_changed(row, &joined, now, self.batches.caps.spread_queue);
             turn.store(Family::Data, row.as_bytes().clone(), &joined);
         }
         before.is_none_or(|before| before.state != joined.state)

@@ -12,7 +12,6 @@ use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Placement, RegionSets};
 use crate::key::{NodeId, ShardId};
-use crate::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 use crate::message::{End, Prefix};
 use crate::quorum::ReplicaSet;
 use crate::quorum::Voters;
@@ -21,6 +20,7 @@ use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
+use super::caps::Caps;
 use super::own_entries::OwnEntries;
 use super::peer::LaggingShard;
 use super::pending::JobId;
@@ -132,8 +132,8 @@ impl Uncommitted {
     }
 
     /// Whether the limit is reached, so that new writes must be rejected.
-    pub(crate) fn is_full(&self) -> bool {
-        self.entries.len() >= UNCOMMITTED_ENTRIES_MAX || self.bytes >= UNCOMMITTED_BYTES_MAX
+    pub(crate) fn is_full(&self, caps: &Caps) -> bool {
+        self.entries.len() >= caps.uncommitted_entries || self.bytes >= caps.uncommitted_bytes
     }
 }
 

@@ -16,8 +16,10 @@
 mod alone;
 mod atomic;
 mod canaries;
+mod caps;
 mod conflicts;
 mod contended;
+mod differences;
 mod early_messages;
 mod former_nodes;
 mod growing;

@@ -225,6 +225,25 @@ fn write_from_other_proposers(value: &mut StrongValue, count: usize) {
 }
 
 #[test]
+fn a_batch_that_later_batches_of_its_proposer_have_evicted_is_not_applied_again() {
+    let mut value = StrongValue::default();
+    let one = [operation(Action::Increment(1), None)];
+    let count = GROUPS_KEPT_MAX as u64 + 2;
+    let first: Vec<_> = (1..=count)
+        .map(|it| apply_from(&mut value, 0, it, it, &one))
+        .collect();
+    for (number, first) in (1..).zip(first) {
+        let expected = if number <= 2 {
+            vec![Outcome::Unknown]
+        } else {
+            first
+        };
+        assert_eq!(apply_from(&mut value, 0, number, 100, &one), expected);
+    }
+    assert_eq!(total(&value), count as i64);
+}
+
+#[test]
 fn a_batch_of_an_evicted_proposer_is_not_applied_again() {
     let operations = [
         operation(Action::Increment(1000), None),

@@ -3,7 +3,6 @@
 
 use crate::effect::Note;
 use crate::key::OpId;
-use crate::limits::OPEN_REQUESTS_MAX;
 use crate::request::{Command, Level, Reason, Refusal, Request};
 
 use crate::replica::eventual::atomic;
@@ -15,7 +14,7 @@ use crate::replica::{Replica, Timer, admission};
 impl Replica {
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, id: OpId, request: Request) {
         let job = self.open_unwatched_job(Requester::Client(id), request);
-        if self.jobs.len() > OPEN_REQUESTS_MAX {
+        if self.jobs.len() > self.batches.caps.open_requests {
             self.refuse(
                 turn,
                 job,
@@ -108,7 +107,7 @@ impl Replica {
             ));
         }
         let held_here = self.shards.contains_key(&shard);
-        if held_here && self.logs.uncommitted().is_full() {
+        if held_here && self.logs.uncommitted().is_full(&self.batches.caps) {
             return Err(Refusal::not_applied(
                 Reason::Overloaded,
                 "too many writes on this node are waiting for a majority of the replicas in its region; try another \

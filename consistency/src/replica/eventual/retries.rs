@@ -9,7 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
-use crate::limits::CLOCK_AHEAD_MAX_MS;
+use crate::limits::{
+    CLOCK_AHEAD_MAX_MS, FOREIGN_REQUEST_IDS_MAX, RECENT_ANSWERS_MAX, RECENT_SESSIONS_MAX,
+};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
@@ -17,21 +19,12 @@ use crate::session::Context;
 use crate::version::Dot;
 
 use crate::replica::Replica;
+use crate::replica::caps::Caps;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use bounded_map::{BoundedMap, HashedKey};
-
-/// The maximum number of remembered answers. Only the latest answer for each session and row is kept.
-const ANSWERS_MAX: usize = 65_536;
-
-/// The maximum number of sessions for which the highest request number is remembered after its answer was evicted. A client
-/// uses one session per concurrent call, so the sessions that write often stay in the table.
-const SESSIONS_MAX: usize = 65_536;
-
-/// The maximum number of remembered requests that other nodes accepted, and that a client may still retry here.
-const ELSEWHERE_MAX: usize = 65_536;
 
 /// A session.
 impl HashedKey for u64 {
@@ -96,13 +89,20 @@ enum RetryStatus {
 impl RecentRequests {
     pub(crate) fn new(watermark: Hlc) -> RecentRequests {
         RecentRequests {
-            answers: BoundedMap::new(ANSWERS_MAX),
-            passed: BoundedMap::new(SESSIONS_MAX),
-            elsewhere: BoundedMap::new(ELSEWHERE_MAX),
+            answers: BoundedMap::new(RECENT_ANSWERS_MAX),
+            passed: BoundedMap::new(RECENT_SESSIONS_MAX),
+            elsewhere: BoundedMap::new(FOREIGN_REQUEST_IDS_MAX),
             watermark,
             unconfirmed_watermark: watermark,
             has_joined: false,
         }
+    }
+
+    /// Replaces the default sizes of the tables.
+    pub(crate) fn set_caps(&mut self, caps: &Caps) {
+        self.answers.set_max(caps.recent_answers);
+        self.passed.set_max(caps.recent_sessions);
+        self.elsewhere.set_max(caps.foreign_request_ids);
     }
 
     /// Sets `unconfirmed_watermark` at startup. An earlier run accepted only issue times up to `CLOCK_AHEAD_MAX_MS` ahead of

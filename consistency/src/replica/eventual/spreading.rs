@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
-use crate::limits::{SPREAD_DELAY_MS, SPREAD_QUEUE_MAX};
+use crate::limits::SPREAD_DELAY_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -55,12 +55,18 @@ impl QuotaSpreading {
 
 impl EventualState {
     /// Schedules a check of a row that has changed, if the row is a quota.
-    pub(crate) fn note_row_changed(&mut self, row: &Row, record: &Record, now: Duration) {
+    pub(crate) fn note_row_changed(
+        &mut self,
+        row: &Row,
+        record: &Record,
+        now: Duration,
+        queue_max: usize,
+    ) {
         let spreading = &mut self.spreading;
         if !matches!(record.state, State::Quota(_)) || spreading.queue.contains_key(row) {
             return;
         }
-        match spreading.queue.len() < SPREAD_QUEUE_MAX {
+        match spreading.queue.len() < queue_max {
             true => spreading.enqueue(row.clone(), now),
             false => spreading.needs_scan = true,
         }
@@ -127,7 +133,7 @@ impl Replica {
             && self.stage().is_none()
             && !self.has_missed()
             && !self.is_far_ahead()
-            && !self.logs.uncommitted().is_full()
+            && !self.logs.uncommitted().is_full(&self.batches.caps)
             && !self.logs.is_backlog_full()
             && !self.rules.broken(Mutant::QuotaNotSpread)
     }
@@ -210,7 +216,7 @@ impl Replica {
     /// Adds the next page of the scan to the queue.
     fn scan_quotas(&mut self, turn: &mut Turn<'_>) {
         let spreading = &mut self.eventual.spreading;
-        if spreading.queue.len() > SPREAD_QUEUE_MAX {
+        if spreading.queue.len() > self.batches.caps.spread_queue {
             return;
         }
         let mut scan = spreading.scan.take();

@@ -174,13 +174,13 @@ impl Replica {
             if !self.is_copying(shard)
                 && let Some(peer) = self.peers.get_mut(&from)
             {
-                peer.lags_in(shard, lag);
+                peer.lags_in(shard, lag, self.batches.caps.lagging_shards);
             }
         }
         let others = self.peers.iter().filter(|(node, _)| **node != from);
         let asked: BTreeSet<ShardId> = others.flat_map(|(_, peer)| peer.repairing(now)).collect();
         while let Some(peer) = self.peers.get_mut(&from)
-            && let Some(shard) = peer.next_lag(now, &asked)
+            && let Some(shard) = peer.next_lag(now, &asked, &self.batches.caps)
         {
             self.pull(turn, from, shard, PullPurpose::Repair);
         }
@@ -231,7 +231,7 @@ impl Replica {
         }
         let now = self.asked_at(turn);
         let peer = self.peers.get_mut(&from);
-        if !peer.is_some_and(|peer| peer.begin_pull(shard, now, purpose)) {
+        if !peer.is_some_and(|peer| peer.begin_pull(shard, now, purpose, &self.batches.caps)) {
             return;
         }
         turn.note(Note::Pulled);

@@ -400,7 +400,7 @@ impl Replica {
         if let Some(place) = place
             && (applied || over_gaps)
             && let Some(peer) = self.peers.get_mut(&from)
-            && peer.follow(place, over_gaps)
+            && peer.follow(place, over_gaps, self.batches.caps.early_pushes)
         {
             turn.emit(InternalEvent::ClosedFurther);
         }

@@ -231,7 +231,12 @@ impl Replica {
         }
         if changed || record.chosen > chosen {
             let now = turn.now.monotonic;
-            self.eventual.note_row_changed(&change.row, &record, now);
+            self.eventual.note_row_changed(
+                &change.row,
+                &record,
+                now,
+                self.batches.caps.spread_queue,
+            );
             turn.store(Family::Data, change.row.as_bytes().clone(), &record);
         }
     }

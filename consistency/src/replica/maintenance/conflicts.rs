@@ -59,6 +59,11 @@ struct ConflictLogExtent {
 }
 
 impl Maintenance {
+    /// Replaces the default size limit of the conflict log.
+    pub(crate) fn set_conflict_log_bytes(&mut self, bytes: usize) {
+        self.conflicts.bytes_max = bytes as u64;
+    }
+
     /// Records a conflict between the two states in `met`.
     pub(crate) fn keep_conflict(
         &mut self,
@@ -373,5 +378,23 @@ mod tests {
         turn.now = at(1001 + 2 * CONFLICT_LOG_AGE_MS);
         conflicts.shorten(&mut turn);
         assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
+    }
+
+    #[test]
+    fn sweep_of_large_conflicts_continues_in_the_next_step() {
+        let mut conflicts = ConflictLog::load(&EmptyStore);
+        let mut turn = Turn::new(at(1000), &EmptyStore);
+        for key in 0..3 {
+            meet(
+                &mut conflicts,
+                &mut turn,
+                key,
+                SWEPT_BYTES_AT_ONCE as usize / 2,
+            );
+        }
+        conflicts.sweep(&mut turn, [KeyspaceId(0)].into(), 10);
+        assert_eq!(kept(&turn, 0..3), [2]);
+        conflicts.sweep(&mut turn, [KeyspaceId(0)].into(), 10);
+        assert_eq!((kept(&turn, 0..3), conflicts.extent.bytes), (vec![], 0));
     }
 }

@@ -30,9 +30,8 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{
-    REPAIR_AGAIN_MS, REPAIR_ENTRIES_TOGETHER, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS,
-    REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX, REPAIR_TRIES_MAX, REPAIRS_ANSWERED_MAX,
-    REPAIRS_AT_ONCE,
+    REPAIR_AGAIN_MS, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS, REPAIR_SYMBOLS_FIRST,
+    REPAIR_TRIES_MAX,
 };
 use crate::message::{Message, Repair, secret};
 use crate::mutants::Mutant;
@@ -172,9 +171,9 @@ struct FollowerComparison {
 
 impl Maintenance {
     /// Remembers a damaged row, so that it is fetched from a peer.
-    pub(crate) fn remember_damaged(&mut self, key: &Bytes) {
+    pub(crate) fn remember_damaged(&mut self, key: &Bytes, most: usize) {
         if let Some(row) = Row::from_bytes(key.clone()) {
-            self.repairs.damaged.insert(row);
+            self.repairs.damaged.insert(row, most);
         }
     }
 }
@@ -248,7 +247,9 @@ impl Replica {
             let more = self.applied_in(*shard);
             entries += more;
             match all.last_mut() {
-                Some(last) if entries <= REPAIR_ENTRIES_TOGETHER => last.push(*shard),
+                Some(last) if entries <= self.batches.caps.compared_entries as u64 => {
+                    last.push(*shard)
+                }
                 _ => {
                     entries = more;
                     all.push(vec![*shard]);
@@ -302,7 +303,7 @@ impl Replica {
     /// Starts pending comparisons, up to the concurrency limit.
     fn start_comparisons(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
-        while self.maintenance.repairs.led.len() < REPAIRS_AT_ONCE
+        while self.maintenance.repairs.led.len() < self.batches.caps.led_comparisons
             && let Some(sweep) = &mut self.maintenance.repairs.sweep
         {
             let urgent = sweep.urgent;
@@ -448,8 +449,7 @@ impl Replica {
         self.maintenance.repairs.stepping = false;
         self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
         if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
-            let rows = self.batches.repair_rows;
-            match pass.step(turn, rows, &|shard| self.retired_in(shard)) {
+            match pass.step(turn, &self.batches, &|shard| self.retired_in(shard)) {
                 Ok(done) => self.after_step(turn, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {
@@ -476,7 +476,7 @@ impl Replica {
         if let Some((shard, steps)) = pass.count_step() {
             self.maintenance.repairs.pace.measure(shard, steps);
         }
-        if let Some(rows) = pass.take_found(done) {
+        if let Some(rows) = pass.take_found(done, self.batches.caps.repair_step_bytes) {
             let led = self
                 .maintenance
                 .repairs
@@ -545,14 +545,15 @@ impl Replica {
             Ok(None) => {
                 led.counts.extend(part.counts());
                 let first = led.difference.symbols();
-                if first >= REPAIR_SYMBOLS_MAX {
+                let most = self.batches.caps.comparison_symbols as u32;
+                if first >= most {
                     return self.exchange_all(turn, number);
                 }
                 // Three symbols for every two differing items are usually enough. Otherwise, request a quarter more each time.
                 let more = theirs.rows as i64 - ours.rows as i64;
                 let expected = guess(&led.counts, more).saturating_mul(3) / 2;
                 let end = expected.max(first + first / 4) + REPAIR_SYMBOLS_FIRST / 3;
-                let end = end.min(REPAIR_SYMBOLS_MAX);
+                let end = end.min(most);
                 self.send_repair_message(turn, with, Repair::More { number, first, end });
             }
             // A duplicate message.
@@ -734,7 +735,7 @@ impl Replica {
             .filter(|shard| (first..=last).contains(*shard));
         let shards: Vec<ShardId> = within.copied().collect();
         let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
-        let room = self.maintenance.repairs.answered.len() < REPAIRS_ANSWERED_MAX;
+        let room = self.maintenance.repairs.answered.len() < self.batches.caps.followed_comparisons;
         if !(near && room && self.may_compare(&shards)) {
             return self.send_repair_message(turn, with, Repair::Later { number });
         }

@@ -415,7 +415,7 @@ impl Replica {
     /// Pulls a shard from a peer as soon as the limit on concurrent pulls allows.
     pub(super) fn pull_in_turn(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.lags_in(shard, 1);
+            peer.lags_in(shard, 1, self.batches.caps.lagging_shards);
             self.catch_up(turn, from, None);
         }
     }

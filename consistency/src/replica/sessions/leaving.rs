@@ -128,7 +128,9 @@ impl Replica {
         match &envelope.message {
             // A repeated message, or a message to an earlier startup of this node, may have been applied.
             Message::Forward { id, start, .. } => {
-                if *start == self.me.start && peer.first_forward(*id) {
+                if *start == self.me.start
+                    && peer.first_forward(*id, self.batches.caps.served_forwards)
+                {
                     let result = Err(Refusal::not_applied(Reason::NotHere, ROLLED_BACK));
                     self.send(turn, from, Message::Forwarded { id: *id, result });
                 }

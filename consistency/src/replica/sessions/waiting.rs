@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, OPEN_REQUESTS_MAX, SESSION_WAIT_MIN_MS};
+use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
 use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
@@ -541,13 +541,13 @@ impl Replica {
     ) {
         // The network may duplicate a message, but the request must run only once.
         let peer = self.peers.get_mut(&from);
-        if !peer.is_some_and(|peer| peer.first_forward(number)) {
+        if !peer.is_some_and(|peer| peer.first_forward(number, self.batches.caps.served_forwards)) {
             return;
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
         // A cancelled request frees its place at the forwarding node but continues here, so that node's limit is not enough.
-        let is_full = self.jobs.len() >= OPEN_REQUESTS_MAX;
+        let is_full = self.jobs.len() >= self.batches.caps.open_requests;
         let refusal = self
             .shutdown_refusal(&request)
             .or_else(|| is_full.then(|| Refusal::not_applied(Reason::Overloaded, OVERLOADED)));

@@ -22,8 +22,8 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
 use crate::limits::{
-    COMBINE_BYTES_MAX, DELEGATE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS,
-    HANDED_MAX, OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNERS_MAX,
+    COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, OWNER_ASKED_MAX,
+    OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS,
 };
 use crate::message::{Message, Vote};
 use crate::register::{Batch, Combined, Executed};
@@ -61,12 +61,12 @@ impl Owners {
         (now < *until).then_some(*owner)
     }
 
-    fn keep(&mut self, row: &Row, owner: NodeId, now: Duration) {
-        if self.rows.len() >= OWNERS_MAX {
+    fn keep(&mut self, row: &Row, owner: NodeId, now: Duration, most: usize) {
+        if self.rows.len() >= most {
             self.rows.retain(|_, (_, until)| now < *until);
         }
         // An owner is only a hint, so it can be omitted when the table is full.
-        if self.rows.len() < OWNERS_MAX || self.rows.contains_key(row) {
+        if self.rows.len() < most || self.rows.contains_key(row) {
             let until = now + Duration::from_millis(OWNER_KEPT_MS);
             self.rows.insert(row.clone(), (owner, until));
         }
@@ -97,7 +97,9 @@ impl Replica {
         };
         // The owner is alive, so it may be asked again. Any earlier response was only late.
         group.combiners.retain(|asked| *asked != owner);
-        self.strong.owners.keep(row, owner, now);
+        self.strong
+            .owners
+            .keep(row, owner, now, self.batches.caps.owners);
         true
     }
 
@@ -176,7 +178,11 @@ impl Replica {
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.strong.owners.forget(row),
-            false => self.strong.owners.keep(row, promised.origin.node, now),
+            false => {
+                self.strong
+                    .owners
+                    .keep(row, promised.origin.node, now, self.batches.caps.owners)
+            }
         }
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.back.push_back(group);
@@ -242,7 +248,8 @@ impl Replica {
 
     /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
     fn owner_timeout(&self, now: Duration, row: &Row, owner: NodeId, bytes: usize) -> Duration {
-        let delegated = bytes < DELEGATE_BYTES_MAX / 2 && !self.routes(now, row.shard()).is_empty();
+        let delegated = bytes < self.batches.caps.delegated_bytes / 2
+            && !self.routes(now, row.shard()).is_empty();
         let ballots = if delegated { 2 } else { 4 };
         let peer = self.peers.get(&owner);
         let there = peer.map_or(Duration::ZERO, |peer| peer.round_trip());
@@ -342,7 +349,7 @@ impl Replica {
         coordinator
             .handed
             .retain(|other| other.from != from || other.batch.group != number);
-        if coordinator.handed.len() < HANDED_MAX {
+        if coordinator.handed.len() < self.batches.caps.forwarded_groups {
             coordinator.handed.push(handed);
         }
         // This node may also have forwarded its own batch to the sender. Each node then proposes the other's batch.
@@ -443,7 +450,10 @@ impl Replica {
             along: None,
         });
         match busy {
-            true => self.strong.owners.keep(row, from, now),
+            true => self
+                .strong
+                .owners
+                .keep(row, from, now, self.batches.caps.owners),
             false => self.strong.owners.forget(row),
         }
         self.conclude(turn, row, &group);

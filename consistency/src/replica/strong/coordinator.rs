@@ -15,9 +15,7 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::{
-    BACKOFF_MS_MAX, DEDUP_SESSIONS_MAX, GROUP_BYTES_MAX, GROUP_OPERATIONS_MAX, ROW_QUEUE_MAX,
-};
+use crate::limits::{BACKOFF_MS_MAX, GROUP_OPERATIONS_MAX};
 use crate::message::{Message, Receiver, Vote};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
@@ -100,11 +98,11 @@ impl Replica {
         }
         let jobs = &self.jobs;
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
-        if coordinator.queue.len() >= ROW_QUEUE_MAX {
+        if coordinator.queue.len() >= self.batches.caps.row_queue {
             // Cancelled and expired requests must not occupy the queue.
             coordinator.queue.retain(|id| jobs.contains_key(id));
         }
-        if coordinator.queue.len() >= ROW_QUEUE_MAX {
+        if coordinator.queue.len() >= self.batches.caps.row_queue {
             let why = "too many strong operations are queued for this key; retry later";
             self.refuse(turn, id, Reason::Overloaded, why);
             return;
@@ -150,7 +148,7 @@ impl Replica {
 
     /// Adds forwarded batches to the current batch. Also adds queued operations, unless the batch is already fixed.
     fn fill_group(&mut self, row: &Row) {
-        let jobs = &self.jobs;
+        let (jobs, caps) = (&self.jobs, &self.batches.caps);
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -158,13 +156,13 @@ impl Replica {
             return;
         };
         // A forwarded batch has its own ID, so it can join a batch that is already fixed.
-        group.add_forwarded(&mut coordinator.handed);
+        group.add_forwarded(&mut coordinator.handed, caps.forwarded_groups);
         if group.proposed {
             return;
         }
         let payload = |id: &JobId| jobs.get(id).map(|job| payload(&job.request.command));
         let mut bytes: usize = group.jobs.iter().filter_map(payload).sum();
-        while group.jobs.len() < GROUP_OPERATIONS_MAX && bytes < GROUP_BYTES_MAX {
+        while group.jobs.len() < caps.group_operations && bytes < caps.group_bytes {
             let Some(id) = coordinator.queue.pop_front() else {
                 break;
             };
@@ -537,7 +535,7 @@ impl Replica {
             hlc: self.clock.tick(turn.now),
             value_type: value_type.unwrap_or(ValueType::Register),
             floor: self.watermark_of(row.shard()),
-            dedup_sessions: DEDUP_SESSIONS_MAX,
+            dedup_sessions: self.batches.caps.strong_sessions,
             rules: self.rules,
         }
     }

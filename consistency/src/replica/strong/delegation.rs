@@ -20,7 +20,7 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
-use crate::limits::{DELEGATE_BYTES_MAX, DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
+use crate::limits::{DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
 use crate::message::{Delegate, Delegated, Message, Vote};
 use crate::mutants::Mutant;
 use crate::port::Family;
@@ -179,7 +179,7 @@ impl Replica {
         let eventual = record.as_ref().map_or(0, |record| bytes_of(&record.state));
         let value = slot.value.as_ref().map_or(0, |it| it.estimated_bytes());
         let shipped: usize = batches.iter().map(bytes_of).sum();
-        if shipped + value + eventual > DELEGATE_BYTES_MAX {
+        if shipped + value + eventual > self.batches.caps.delegated_bytes {
             return None;
         }
         let reuses = self.rules.broken(Mutant::DelegationReusesBallot);

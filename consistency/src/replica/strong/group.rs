@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId};
-use crate::limits::{GROUPS_AWAY_AT_ONCE, GROUPS_AWAY_MAX, GROUPS_KEPT_MAX, HANDED_MAX};
+use crate::limits::{GROUPS_AWAY_AT_ONCE, GROUPS_AWAY_MAX, GROUPS_KEPT_MAX};
 use crate::quorum::Tally;
 use crate::register::{Along, Attempt, Operation, Outcome, StrongValue};
 use crate::request::Path;
@@ -132,13 +132,13 @@ impl Coordinator {
 
 impl Group {
     /// Adds newly forwarded batches before a new ballot. Drops the batches that their coordinators have abandoned since.
-    pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedGroup>) {
+    pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedGroup>, most: usize) {
         for mut new in handed.drain(..) {
             let given_up = |it: &ForwardedGroup| {
                 it.batch.proposer == new.batch.proposer && it.batch.group < new.batch.oldest
             };
             self.handed.retain(|it| !given_up(it));
-            if self.handed.len() < HANDED_MAX {
+            if self.handed.len() < most {
                 new.joined = self.round_trips;
                 self.handed.push(new);
             }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{Row, ShardId};
 use crate::layout;
-use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS, KEPT_ROWS_MAX};
+use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS};
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::register::{Action, Along, Base, Kept};
@@ -34,8 +34,8 @@ pub(crate) struct KeptBallots {
 }
 
 impl KeptBallots {
-    fn keep(&mut self, row: &Row, kept: Kept, now: Duration) {
-        if self.young.len() >= KEPT_ROWS_MAX / 2 {
+    fn keep(&mut self, row: &Row, kept: Kept, now: Duration, most: usize) {
+        if self.young.len() >= most / 2 {
             self.old = std::mem::take(&mut self.young);
         }
         let until = now + Duration::from_millis(KEPT_FOR_MS);
@@ -85,7 +85,9 @@ impl Replica {
         let along: Option<&Along> = proposal.along.as_ref();
         let kept = along.zip(voters);
         if let Some(kept) = kept.and_then(|(next, voters)| next.keep(proposal.ballot, voters)) {
-            self.strong.kept.keep(row, kept, now);
+            self.strong
+                .kept
+                .keep(row, kept, now, self.batches.caps.reserved_ballots);
         }
     }
 
@@ -124,7 +126,9 @@ impl Replica {
         let now = turn.now.monotonic;
         let kept = self.strong.kept.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {
-            self.strong.kept.keep(row, kept, now);
+            self.strong
+                .kept
+                .keep(row, kept, now, self.batches.caps.reserved_ballots);
         }
         // A proposed read must see the eventual writes of a quorum, so it needs the prepare phase.
         let batches = self.batches(row);

@@ -197,3 +197,28 @@ fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
         ..damaged(Family::Slot, error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+    use crate::register::strong_value::request_ids::tests::entry;
+
+    #[test]
+    fn table_cache_keeps_only_the_two_newest_generations() {
+        let table = RequestIds::from_entries((0..1000).map(|it| entry(it, 1)).collect());
+        let paging = Paging {
+            pages: 1,
+            digest: table.digest(),
+        };
+        let row = |it: usize| Row::new(KeyspaceId(0), 1, &it.to_be_bytes(), b"", None).unwrap();
+        let generation = REQUEST_ID_CACHE_BYTES / table.estimated_bytes();
+        let tables = StoredTables::default();
+        for number in 0..3 * generation {
+            tables.insert(&row(number), table.clone());
+        }
+        let is_cached = |number| tables.get(&row(number), paging).is_some();
+        assert!(!(0..generation / 2).any(is_cached));
+        assert!((2 * generation..3 * generation).all(is_cached));
+    }
+}

@@ -71,6 +71,11 @@ impl<K: HashedKey, V> BoundedMap<K, V> {
         }
     }
 
+    /// Changes the maximum number of keys. A map that already has more keys keeps its size.
+    pub(super) fn set_max(&mut self, max: usize) {
+        self.max = max;
+    }
+
     pub(super) fn get(&self, key: &K) -> Option<&V> {
         let at = self.find(key, key.hashed())?;
         Some(&self.slots[at].value)

@@ -13,9 +13,7 @@ use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::limits::{
-    DAMAGED_ROWS_ASKED, DAMAGED_ROWS_MAX, DAMAGED_ROWS_MS, PULL_BYTES_MAX, REPAIR_LAG_MAX,
-};
+use crate::limits::{DAMAGED_ROWS_MS, REPAIR_LAG_MAX};
 use crate::message::{End, Repair};
 use crate::mutants::Mutant;
 use crate::port::Family;
@@ -33,8 +31,8 @@ pub(super) struct DamagedRows {
 }
 
 impl DamagedRows {
-    pub(super) fn insert(&mut self, row: Row) {
-        if self.rows.len() < DAMAGED_ROWS_MAX {
+    pub(super) fn insert(&mut self, row: Row, most: usize) {
+        if self.rows.len() < most {
             self.rows.entry(row).or_default();
         }
     }
@@ -47,7 +45,10 @@ impl DamagedRows {
 impl Replica {
     /// Reports that the caller found the record of a row damaged, outside of a step. The replica fetches the row from a peer.
     pub fn report_damaged_row(&mut self, row: Row) {
-        self.maintenance.repairs.damaged.insert(row);
+        self.maintenance
+            .repairs
+            .damaged
+            .insert(row, self.batches.caps.damaged_rows);
     }
 
     /// Requests damaged rows. Each retry goes to the next peer.
@@ -68,7 +69,7 @@ impl Replica {
         let damaged = self.maintenance.repairs.damaged.rows.iter();
         rows.extend(damaged.map(|(row, asked)| (*asked, row.clone())));
         rows.sort_unstable();
-        for (asked, row) in rows.into_iter().take(DAMAGED_ROWS_ASKED) {
+        for (asked, row) in rows.into_iter().take(self.batches.caps.requested_rows) {
             let shard = row.shard();
             let holds = |(node, peer): (&NodeId, &crate::replica::peer::Peer)| {
                 let whole = peer.reachable(now) && !peer.lost;
@@ -101,7 +102,7 @@ impl Replica {
             return;
         }
         let ends = held.applied_ends();
-        let mut room = PULL_BYTES_MAX;
+        let mut room = self.batches.caps.fetched_bytes;
         let mut sent = Vec::new();
         for row in rows.into_iter().filter(|row| row.shard() == shard) {
             match turn.get(Family::Data, row.as_bytes()) {

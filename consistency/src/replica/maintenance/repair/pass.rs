@@ -8,9 +8,10 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, Row, ShardId};
-use crate::limits::{REPAIR_STEP_BYTES, REPAIR_STEP_SHARDS, REPAIR_SYMBOLS_MAX};
+use crate::limits::REPAIR_SYMBOLS_MAX;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
+use crate::replica::BatchSizes;
 use crate::replica::step::Turn;
 use crate::replica::stored::range_after;
 use crate::sketch::{Item, Secret, Symbols};
@@ -136,11 +137,11 @@ impl Pass {
     pub(super) fn step(
         &mut self,
         turn: &Turn<'_>,
-        mut rows: usize,
+        sizes: &BatchSizes,
         retired_in: &dyn Fn(ShardId) -> Hlc,
     ) -> Result<bool, Damaged> {
-        let mut room = REPAIR_STEP_BYTES;
-        for _ in 0..REPAIR_STEP_SHARDS {
+        let (mut rows, mut room) = (sizes.repair_rows, sizes.caps.repair_step_bytes);
+        for _ in 0..sizes.caps.repair_step_shards {
             let Some(shard) = self.shards.front().copied() else {
                 return Ok(true);
             };
@@ -218,11 +219,11 @@ impl Pass {
     }
 
     /// Takes the rows found so far, if they fill a message or `last` is set.
-    pub(super) fn take_found(&mut self, last: bool) -> Option<Vec<SentRow>> {
+    pub(super) fn take_found(&mut self, last: bool, message_bytes: usize) -> Option<Vec<SentRow>> {
         let PassTask::Find { found, .. } = &mut self.job else {
             return None;
         };
         let bytes: usize = found.iter().map(|(_, (_, record))| record.len()).sum();
-        (last || bytes >= REPAIR_STEP_BYTES).then(|| std::mem::take(found))
+        (last || bytes >= message_bytes).then(|| std::mem::take(found))
     }
 }

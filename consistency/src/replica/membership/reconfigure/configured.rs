@@ -20,7 +20,6 @@ use crate::configuration::{Chain, Configuration, Moves, may_follow, purges, same
 use crate::effect::Note;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
-use crate::limits::EARLY_MESSAGES_MAX;
 use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
@@ -116,7 +115,7 @@ impl Replica {
             return true;
         }
         // The message may have overtaken the version, which waits for the sender's disk. A deferred heartbeat would be useless.
-        if !is_heartbeat && self.membership.early.len() < EARLY_MESSAGES_MAX {
+        if !is_heartbeat && self.membership.early.len() < self.batches.caps.early_messages {
             self.membership.early.push(envelope.clone());
         }
         false

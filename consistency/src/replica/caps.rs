@@ -1,0 +1,125 @@
+//! The caps on a replica's queues and tables, and on the work of repair.
+//!
+//! Production reaches these caps only under heavy load, so the simulator lowers them. Each cap is local: nodes may use different
+//! values, and a lower value costs time or availability, but breaks no guarantee.
+//!
+//! The following caps stay constant. The tests of the core cross them at their real sizes.
+//!
+//! | Constants | Reason |
+//! | --- | --- |
+//! | `GAPS_MAX`, `PROPOSERS_MAX`, `GROUPS_KEPT_MAX`, `COLLECTED_VERSION_MAX` | They shape stored values that all nodes must interpret alike. |
+//! | `PAGES_MAX`, `SKETCH_SYMBOLS_MAX`, `SKETCH_MESSAGE_SYMBOLS_MAX`, `REPAIR_SYMBOLS_FIRST`, `EXCHANGE_GROUPS` | They are part of the stored or wire format. |
+//! | `SIBLINGS_MAX`, `BUNDLE_BYTES_MAX`, `SCAN_BYTES_MAX`, `SCAN_VISITED_MAX`, and the sizes of requests | Clients depend on them. |
+//! | `PINGS_KEPT`, `REPAIR_LAG_MAX` | A low value would make healthy peers look silent or behind. |
+//! | `ENDS_MAX`, `CHANGES_READ_AHEAD_BYTES`, `REQUEST_ID_LINK_BYTES_MIN` | They belong to change streams and links, which are outside the replica. |
+//! | `REQUEST_ID_CACHE_BYTES`, `CONFLICT_LOG_DROPPED_AT_ONCE`, `SWEPT_BYTES_AT_ONCE`, `REPAIR_ROWS_NAMED` | No message depends on them, so a simulated run would show nothing. |
+
+use crate::limits;
+
+/// The adjustable caps. Only tests change them, and they are not part of the compatibility promise.
+///
+/// Every cap must be at least 1, and at most its default unless its description says otherwise. A cap in bytes always allows one item.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Caps {
+    /// Requests in progress. Further requests are rejected as overloaded.
+    pub open_requests: usize,
+    /// Strong operations that wait for one row. Further operations are rejected as overloaded.
+    pub row_queue: usize,
+    /// Entries that wait for a majority of the region. Further writes are rejected as overloaded.
+    pub uncommitted_entries: usize,
+    /// Bytes of those entries.
+    pub uncommitted_bytes: usize,
+    /// Remembered requests that one peer has forwarded. An older request is dropped as a duplicate.
+    pub served_forwards: usize,
+    /// Remembered answers to eventual and session writes. A retry of an evicted request has an unknown outcome.
+    pub recent_answers: usize,
+    /// Sessions whose evicted answers are tracked. Evicting a session gives all earlier requests an unknown outcome.
+    pub recent_sessions: usize,
+    /// Remembered request IDs from other nodes' entries. They reveal a repeated request that is not marked as a retry.
+    pub foreign_request_ids: usize,
+    /// Sessions whose latest request a strong row records. Evicting a session gives all earlier requests an unknown outcome.
+    pub strong_sessions: usize,
+    /// Operations that a coordinator puts into one batch.
+    pub group_operations: usize,
+    /// Bytes of values in one batch.
+    pub group_bytes: usize,
+    /// Batches of other coordinators under one ballot, and waiting for the next ballot. Their coordinators propose the rest.
+    pub forwarded_groups: usize,
+    /// Rows whose owner is tracked.
+    pub owners: usize,
+    /// Rows with a reserved ballot.
+    pub reserved_ballots: usize,
+    /// Bytes of a delegated batch and its base value. A larger batch uses the prepare phase.
+    pub delegated_bytes: usize,
+    /// Concurrent pulls from one peer for catching up.
+    pub pulls: usize,
+    /// Concurrent pulls from one peer for waiting sessions.
+    pub session_pulls: usize,
+    /// Shards that wait for a pull from one peer. A later exchange finds the rest.
+    pub lagging_shards: usize,
+    /// Pushes from one peer that are tracked because they arrived out of order.
+    pub early_pushes: usize,
+    /// Messages that wait for their configuration version. Further messages are dropped.
+    pub early_messages: usize,
+    /// Changed quota rows that wait for a check of their shares. A scan finds the rest.
+    pub spread_queue: usize,
+    /// Bytes in the conflict log.
+    pub conflict_log_bytes: usize,
+    /// Shards that one step of repair visits.
+    pub repair_step_shards: usize,
+    /// Bytes of rows that one step of repair reads, and that one of its messages carries.
+    pub repair_step_bytes: usize,
+    /// Log entries of the shards that one comparison covers.
+    pub compared_entries: usize,
+    /// Comparisons that a replica leads at once.
+    pub led_comparisons: usize,
+    /// Comparisons that a replica follows at once. Further comparisons are postponed. It may exceed its default.
+    pub followed_comparisons: usize,
+    /// Symbols after which the leader of a comparison stops decoding, and exchanges all rows.
+    pub comparison_symbols: usize,
+    /// Damaged rows that wait for a peer's copy. Further rows are queued when they are read again.
+    pub damaged_rows: usize,
+    /// Damaged rows that are requested at once.
+    pub requested_rows: usize,
+    /// Bytes of rows in one response to such a request.
+    pub fetched_bytes: usize,
+}
+
+impl Default for Caps {
+    fn default() -> Caps {
+        Caps {
+            open_requests: limits::OPEN_REQUESTS_MAX,
+            row_queue: limits::ROW_QUEUE_MAX,
+            uncommitted_entries: limits::UNCOMMITTED_ENTRIES_MAX,
+            uncommitted_bytes: limits::UNCOMMITTED_BYTES_MAX,
+            served_forwards: limits::SERVED_FORWARDS_MAX,
+            recent_answers: limits::RECENT_ANSWERS_MAX,
+            recent_sessions: limits::RECENT_SESSIONS_MAX,
+            foreign_request_ids: limits::FOREIGN_REQUEST_IDS_MAX,
+            strong_sessions: limits::DEDUP_SESSIONS_MAX,
+            group_operations: limits::GROUP_OPERATIONS_MAX,
+            group_bytes: limits::GROUP_BYTES_MAX,
+            forwarded_groups: limits::HANDED_MAX,
+            owners: limits::OWNERS_MAX,
+            reserved_ballots: limits::KEPT_ROWS_MAX,
+            delegated_bytes: limits::DELEGATE_BYTES_MAX,
+            pulls: limits::PULLS_PER_PEER_MAX,
+            session_pulls: limits::SESSION_PULLS_PER_PEER_MAX,
+            lagging_shards: limits::LAGS_PER_PEER_MAX,
+            early_pushes: limits::EARLY_PUSHES_MAX,
+            early_messages: limits::EARLY_MESSAGES_MAX,
+            spread_queue: limits::SPREAD_QUEUE_MAX,
+            conflict_log_bytes: limits::CONFLICT_LOG_BYTES_MAX as usize,
+            repair_step_shards: limits::REPAIR_STEP_SHARDS,
+            repair_step_bytes: limits::REPAIR_STEP_BYTES,
+            compared_entries: limits::REPAIR_ENTRIES_TOGETHER as usize,
+            led_comparisons: limits::REPAIRS_AT_ONCE,
+            followed_comparisons: limits::REPAIRS_ANSWERED_MAX,
+            comparison_symbols: limits::REPAIR_SYMBOLS_MAX as usize,
+            damaged_rows: limits::DAMAGED_ROWS_MAX,
+            requested_rows: limits::DAMAGED_ROWS_ASKED,
+            fetched_bytes: limits::PULL_BYTES_MAX,
+        }
+    }
+}
