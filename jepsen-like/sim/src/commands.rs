@@ -56,6 +56,8 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Background), 4),
     (None, Some(Focus::Streams), 15),
     (None, Some(Focus::Shards), 6),
+    (None, Some(Focus::Caps), 8),
+    (None, Some(Focus::Differences), 15),
     (None, Some(Focus::Lifetimes), 24),
 ];
 

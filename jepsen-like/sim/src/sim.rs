@@ -26,6 +26,7 @@
 //! - [`node`], [`disk`] and [`network`]: a replica and its environment.
 //! - [`client`] and [`several`]: single-key and multi-key client operations.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
+//! - `sim/caps.rs`: small caps on queues and tables.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -35,7 +36,7 @@
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
-//! - [`repair`]: damaged rows are repaired.
+//! - [`repair`]: damaged rows are repaired, and replicas that differ in many places end with the merge of their rows.
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
@@ -49,6 +50,7 @@
 //! - [`late_writes`]: writes of an evicted region.
 //! - [`forgotten`]: versions that restart after tombstone collection.
 
+mod caps;
 pub mod client;
 pub mod disk;
 mod early_messages;
@@ -91,6 +93,7 @@ use hansa_jepsen_check::nemesis::{Nemesis, Planned};
 use focus::{Focus, Setup};
 use profile::{Profile, Shape};
 use scenario::Scenario;
+use sizes::Sizes;
 use world::World;
 
 /// How long after healing all replicas must be equal, virtual microseconds.
@@ -211,6 +214,12 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
     if planned.is_empty() {
         world.allow_cancellations(seed);
     }
+    if setup.sizes.batches.caps != Sizes::default().batches.caps {
+        world.cancel_in_any_seed(seed);
+    }
+    let versions = setup
+        .differs
+        .then(|| repair::differences::run_load(&mut world));
     world.run_until(load_us + 4_000_000);
     world.heal();
     let limit_us = setup.sizes.time_limit_us(CONVERGED_WITHIN_US);
@@ -237,10 +246,11 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
         converge(&mut world, deadline);
     }
     // The repair test damages rows at any node, but after rebalancing not every node holds them.
-    let unrepaired = match converged && world.profile.move_us == 0 {
+    let unrepaired = match converged && world.profile.move_us == 0 && !setup.differs {
         true => repair::demand(&mut world, seed),
         false => Vec::new(),
     };
+    world.restore_request_caps();
     world.record_finals();
     let unanswered = match converged {
         true => liveness::demand(&mut world),
@@ -303,6 +313,11 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
             .take(3)
             .map(|v| named("fences", v)),
     );
+    // This check loses data, so it comes last.
+    if let Some(versions) = versions.filter(|_| violations.is_empty()) {
+        let unmerged = repair::differences::check(&mut world, &versions, seed);
+        violations.extend(unmerged.iter().map(|text| named("differences", text)));
+    }
     Run {
         seed,
         trace: world.trace(),

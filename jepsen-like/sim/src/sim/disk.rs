@@ -280,6 +280,20 @@ impl Disk {
         count
     }
 
+    /// Silently replaces or removes a row.
+    pub(super) fn replace_row(&mut self, key: &Bytes, record: Option<&Record>) {
+        let key = (Family::Data, key.clone());
+        match record {
+            Some(record) => self.rows.insert(key, record.to_record()),
+            None => self.rows.remove(&key),
+        };
+    }
+
+    /// Damages a row that the disk has.
+    pub(super) fn damage_row(&mut self, key: &Bytes) {
+        self.damaged.insert((Family::Data, key.clone()));
+    }
+
     /// The rows that can be read.
     #[must_use]
     pub fn records(&self) -> BTreeMap<Bytes, Record> {

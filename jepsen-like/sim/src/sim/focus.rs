@@ -6,8 +6,10 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use hansa_consistency::replica::Retention;
 use hansa_jepsen_check::random::Random;
 
+use super::caps;
 use super::lifetimes;
 use super::profile::{Profile, Shape};
 use super::session_shapes;
@@ -29,6 +31,10 @@ pub enum Focus {
     Shards,
     /// Counters and set elements expire, and clients clear whole partition keys.
     Lifetimes,
+    /// Queues and tables hold only a few items, and clients often retry their writes.
+    Caps,
+    /// Repair has small limits, and at the end all replicas differ in many rows whose writer may never return.
+    Differences,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -38,6 +44,8 @@ pub(super) struct Setup {
     pub(super) sizes: Sizes,
     /// Whether nodes crash in the middle of background work.
     pub(super) interrupts: bool,
+    /// Whether the run ends with the check of `repair/differences.rs`, instead of damage to one node.
+    pub(super) differs: bool,
 }
 
 impl From<Profile> for Setup {
@@ -46,6 +54,7 @@ impl From<Profile> for Setup {
             profile,
             sizes: Sizes::default(),
             interrupts: false,
+            differs: false,
         }
     }
 }
@@ -93,6 +102,26 @@ const SHARDS_SHAPES: [Shape; 11] = [
     Shape::Types,
     Shape::Lossy,
 ];
+const CAPS_SHAPES: [Shape; 11] = [
+    Shape::Contended,
+    Shape::Types,
+    Shape::Torn,
+    Shape::Neighbours,
+    Shape::Contended,
+    Shape::Moving,
+    Shape::Wide,
+    Shape::Types,
+    Shape::Away,
+    Shape::Crashing,
+    Shape::Lossy,
+];
+const DIFFERENCES_SHAPES: [Shape; 5] = [
+    Shape::Types,
+    Shape::Torn,
+    Shape::Types,
+    Shape::Wide,
+    Shape::Neighbours,
+];
 
 /// The core stores log positions, and sums up digests, in groups of 16 shards. These counts end in a full or a partial group.
 const SHARD_COUNTS: [u16; 5] = [17, 33, 64, 64, 130];
@@ -112,6 +141,8 @@ impl Focus {
             Focus::Lifetimes => lifetimes::adapt(profile(&LIFETIMES_SHAPES), seed).into(),
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
+            Focus::Caps => small_caps(profile(&CAPS_SHAPES), random),
+            Focus::Differences => differences(profile(&DIFFERENCES_SHAPES), random),
         }
     }
 }
@@ -151,6 +182,7 @@ fn background(mut profile: Profile, random: &mut Random) -> Setup {
         profile,
         sizes: Sizes::with_small_batches(shards, random),
         interrupts: true,
+        differs: false,
     }
 }
 
@@ -170,6 +202,44 @@ fn many_shards(mut profile: Profile, random: &mut Random) -> Setup {
         profile,
         sizes,
         interrupts: true,
+        differs: false,
+    }
+}
+
+fn small_caps(mut profile: Profile, random: &mut Random) -> Setup {
+    // A rejection takes no time, so clients that hardly pause would fill the history with rejected requests.
+    profile.think_us = profile.think_us.max(25_000);
+    profile.recipe.identified.get_or_insert(900);
+    // Evicted request IDs cause unknown outcomes, and the checkers can search only a few of those per key.
+    profile.recipe.rotate_after = profile.recipe.rotate_after.min(60);
+    let mut sizes = Sizes::default();
+    sizes.batches.request_ids_per_page = random.between(1, 3) as usize;
+    caps::lower_some(caps::OF_LOAD, &mut sizes.batches, random);
+    Setup {
+        sizes,
+        interrupts: true,
+        ..Setup::from(profile)
+    }
+}
+
+fn differences(mut profile: Profile, random: &mut Random) -> Setup {
+    multiply_keys(&mut profile, 3);
+    // The merge of the replicas is defined only while no tombstone is collected.
+    profile.retention.deleted = Retention::default().deleted;
+    profile.faults.astray = 0;
+    let mut sizes = Sizes {
+        shards: [1, 4, 17][random.below(3) as usize],
+        ..Sizes::default()
+    };
+    profile.retention.heartbeat_logs *= sizes.scale();
+    sizes.batches.repair_rows = [3, 8, 32][random.below(3) as usize];
+    // A follower keeps a finished comparison for ten seconds, so many small comparisons would be postponed to the next sweep.
+    sizes.batches.caps.followed_comparisons = usize::MAX;
+    caps::lower_some(caps::OF_REPAIR, &mut sizes.batches, random);
+    Setup {
+        sizes,
+        differs: true,
+        ..Setup::from(profile)
     }
 }
 

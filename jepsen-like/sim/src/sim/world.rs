@@ -4,6 +4,7 @@
 //!
 //! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
 //! - `cancelling.rs`: cancels client operations at random.
+//! - `caps.rs`: restores the caps on requests before the final reads.
 //! - `custom_clients.rs`: lets a run supply its own clients.
 //! - `interruptions.rs`: crashes nodes in the middle of background work.
 //! - `reading.rs`: drives the change stream readers.
@@ -50,6 +51,7 @@ use super::stores;
 
 mod answers;
 mod cancelling;
+mod caps;
 mod configure;
 mod custom_clients;
 mod discard;

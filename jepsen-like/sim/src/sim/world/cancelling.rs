@@ -20,6 +20,11 @@ impl World {
         self.cancellations = cancels.then(|| Random::new(seed ^ 0xca9c_e11e));
     }
 
+    /// Makes clients cancel operations whatever the seed is. Cancelled writes cause most of the retries that reach a running node.
+    pub(in crate::sim) fn cancel_in_any_seed(&mut self, seed: u64) {
+        self.cancellations = Some(Random::new(seed ^ 0xca9c_e11e));
+    }
+
     /// Plans to cancel an operation that has just begun, or does not. A cancellation that comes after the reply has no effect.
     pub(super) fn plan_cancellation(&mut self, number: u64) {
         let Some(random) = &mut self.cancellations else {

@@ -1,0 +1,21 @@
+//! Restores the caps that reject or drop requests. The final checks send many requests at once, and need an answer to each.
+
+use hansa_consistency::replica::BatchSizes;
+
+use super::World;
+
+impl World {
+    /// Gives these caps their defaults, at the running nodes and for later restarts. No duplicate of a forwarded request may be in
+    /// flight, because a node that has evicted the request would serve it again.
+    pub(in crate::sim) fn restore_request_caps(&mut self) {
+        let (caps, defaults) = (&mut self.sizes.batches.caps, BatchSizes::default().caps);
+        caps.open_requests = defaults.open_requests;
+        caps.row_queue = defaults.row_queue;
+        caps.uncommitted_entries = defaults.uncommitted_entries;
+        caps.uncommitted_bytes = defaults.uncommitted_bytes;
+        caps.served_forwards = defaults.served_forwards;
+        for replica in self.nodes.values_mut().filter_map(|it| it.replica.as_mut()) {
+            replica.set_batch_sizes(self.sizes.batches);
+        }
+    }
+}
