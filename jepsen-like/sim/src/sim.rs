@@ -32,6 +32,7 @@
 //! Checks in addition to the history checkers:
 //!
 //! - [`invariants`]: protocol invariants that clients cannot observe.
+//! - `sim/wire.rs`: the messages that nodes send follow the protocol's rules, across restarts.
 //! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams.
@@ -78,6 +79,7 @@ mod shares;
 pub mod sizes;
 mod stores;
 mod unrecoverable;
+mod wire;
 pub mod world;
 
 use std::cell::RefCell;
@@ -313,6 +315,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
             .take(3)
             .map(|v| named("fences", v)),
     );
+    violations.extend(world.observer.violations().map(|v| named("wire", v)));
     // This check loses data, so it comes last.
     if let Some(versions) = versions.filter(|_| violations.is_empty()) {
         let unmerged = repair::differences::check(&mut world, &versions, seed);

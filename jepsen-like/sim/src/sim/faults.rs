@@ -325,6 +325,7 @@ impl World {
 
     fn change_data(&mut self, id: NodeId, data: Data) {
         self.end_process(id, usize::MAX);
+        self.observer.data_changed(id, data);
         let place = self.random.below(u64::MAX);
         if data == Data::Wipe && self.discard_shards(id, place) {
             return;

@@ -107,6 +107,9 @@ pub(super) fn simulate(seed: u64, profile: Profile, rules: Rules) -> Run {
     for text in world.failures.iter().chain(world.invariants.violations()) {
         report("invariant", text.clone());
     }
+    for text in world.observer.violations() {
+        report("wire", text.clone());
+    }
     if let Some((property, text)) = world.store_violation.take() {
         report(property, text);
     }

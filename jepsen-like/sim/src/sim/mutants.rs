@@ -385,10 +385,24 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
 mod tests {
     use super::*;
 
+    /// Whether one of the first seeds violates a property only with the mutant. Other properties may fail in earlier seeds.
+    fn violates(mutant: Mutant, property: &str, seeds: u64) -> bool {
+        let candidate = Candidate::of(mutant);
+        (1..=seeds).any(|seed| {
+            let control = || candidate.run_under(Rules::default(), seed, None, |_| {});
+            let run = candidate.run(seed, None);
+            run.violations.iter().any(|it| it.0 == property) && control().violations.is_empty()
+        })
+    }
+
     #[test]
     fn acknowledging_without_a_majority_violates_durability() {
-        let caught = Candidate::of(Mutant::CommittedAlone).catch(60);
-        assert_eq!(caught.map(|it| it.by), Some("durability".to_owned()));
+        assert!(violates(Mutant::CommittedAlone, "durability", 60));
+    }
+
+    #[test]
+    fn a_promise_that_a_restart_loses_shows_on_the_wire() {
+        assert!(violates(Mutant::PromiseLostAtRestart, "wire", 10));
     }
 
     #[test]

@@ -48,6 +48,7 @@ use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
 use super::sizes::Sizes;
 use super::stores;
+use super::wire::Observer;
 
 mod answers;
 mod cancelling;
@@ -165,6 +166,7 @@ pub struct World {
     /// The checker of the protocol invariants.
     pub invariants: Invariants,
     pub(super) fences: Fences,
+    pub(super) observer: Observer,
     readers: Option<Readers>,
     /// The log entries that disks lost.
     pub losses: Losses,
@@ -257,6 +259,7 @@ impl World {
             network: Network::new(profile.weather),
             nodes,
             files: topology.clone(),
+            observer: Observer::new(topology.clone()),
             moves: moves::Moves::default(),
             topology,
             rules,
@@ -541,6 +544,9 @@ impl World {
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
+        let life = self.nodes.get(&from).map_or(0, |node| node.life);
+        self.observer.sent(self.now_us, life, to, &envelope);
+        self.probe_promises(&envelope);
         let clock_ms_max = self.clock_ms_max(from);
         self.invariants
             .sent(&self.topology, &envelope, clock_ms_max);

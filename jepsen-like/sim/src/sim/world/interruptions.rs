@@ -4,11 +4,15 @@
 //! the messages that it receives, and crashes the node soon afterwards. Each kind of work has a limited number of crashes, so they can
 //! continue after the other faults have healed, when much of the work takes place.
 //!
-//! It also crashes nodes immediately after they have sent a promise that is not synced yet.
+//! It also crashes nodes immediately after they have sent a promise that is not synced yet. `interruptions/probes.rs` then tests
+//! whether the restarted node keeps that promise.
+
+mod probes;
 
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::NodeId;
+use hansa_consistency::message::{Envelope, Message};
 use hansa_jepsen_check::nemesis::{Action, Data};
 use hansa_jepsen_check::random::Random;
 
@@ -28,6 +32,7 @@ pub(super) struct Interruptions {
     crashes: BTreeMap<BackgroundWork, u64>,
     /// The time of the next crash in microseconds, the node, and the work that it was doing.
     next: Option<(u64, NodeId, BackgroundWork)>,
+    probes: probes::Probes,
 }
 
 /// The chance of a crash after a step of this work, in permille. Frequent work has a low chance, so that its crashes are spread over
@@ -48,6 +53,7 @@ impl World {
             random: Random::new(seed ^ 0x1e77),
             crashes: BTreeMap::new(),
             next: None,
+            probes: probes::Probes::default(),
         });
     }
 
@@ -77,6 +83,26 @@ impl World {
                 _ => 2000 << state.random.below(11),
             };
             state.next = Some((self.now_us + state.random.below(within_us), id, work));
+        }
+    }
+
+    /// Schedules the probes that are due after a message has left its node.
+    pub(super) fn probe_promises(&mut self, envelope: &Envelope) {
+        let Some(state) = &mut self.interruptions else {
+            return;
+        };
+        let id = envelope.from;
+        let probes = if let Some((vote, ballot)) = self.observer.promise_in(&envelope.message) {
+            state.probes.after_promise(envelope, vote, ballot)
+        } else if matches!(&envelope.message, Message::Heartbeat(it) if it.votes)
+            && self.nodes.get(&id).is_some_and(|it| !it.lost_data)
+        {
+            state.probes.after_heartbeat(envelope)
+        } else {
+            return;
+        };
+        for (delay_us, probe) in probes {
+            self.after(delay_us, Todo::Arrive(id, Box::new(probe)));
         }
     }
 
