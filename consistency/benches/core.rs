@@ -16,19 +16,17 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::effect::Effect;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
-use hansa_consistency::message::Envelope;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::record::{Change, Entry, Record};
 use hansa_consistency::register::Expect;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention};
-use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::request::Level;
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::sketch::{Secret, Symbols};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::{Command, Effect, Envelope, Event, Request};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
@@ -179,9 +177,12 @@ impl Cluster {
     fn feed(&mut self, node: NodeId, event: Event) {
         let machine = &mut self.machines[usize::from(node.0)];
         let mut effects = std::mem::take(&mut self.effects);
-        machine
-            .replica
-            .step(self.now, event, &machine.store, &mut effects);
+        for event in [event, Event::EndBatch] {
+            machine
+                .replica
+                .handle(self.now, event, &machine.store, &mut effects);
+        }
+        let mut tasks = Vec::new();
         for effect in effects.drain(..) {
             match effect {
                 Effect::Persist(writes) => {
@@ -198,10 +199,14 @@ impl Cluster {
                     result.expect("nothing is refused here");
                     self.done += 1;
                 }
+                Effect::Task(task) => tasks.push(task),
                 _ => {}
             }
         }
         self.effects = effects;
+        for task in tasks {
+            self.feed(node, Event::Task(task));
+        }
     }
 
     /// Delivers messages until the queue is empty.

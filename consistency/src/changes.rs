@@ -65,8 +65,9 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::{Change, Record};
 use crate::replica::{Resolved, damaged, found};
-use crate::request::{Answer, Found};
+use crate::request::Found;
 use crate::session::Context;
+use crate::unstable::Answer;
 use crate::value::State;
 use crate::version::{Ballot, Stamp};
 
@@ -115,7 +116,8 @@ pub struct RowChange {
 
 impl RowChange {
     /// The version that a read of a register returned, or `None` if the register was never written.
-    pub fn of_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
+    #[doc(hidden)]
+    pub fn from_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
         let Answer::Read {
             found,
             etag,

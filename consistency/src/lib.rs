@@ -3,7 +3,7 @@
 //!
 //! The core makes every decision that affects consistency, but it has no clock, I/O, threads or randomness of its own.
 //! The caller passes the time, one [event](event::Event) and a read-only [view of the store](port::Reader) to
-//! [`replica::Replica::step`]. The step returns an ordered list of [effects](effect::Effect), such as "write these
+//! [`replica::Replica::handle`]. The step returns an ordered list of [effects](effect::Effect), such as "write these
 //! records" or "send this message". In production, the node's driver executes the effects with real disks and sockets.
 //! In tests, the simulator executes them in virtual time, so both run the same protocol code.
 //!
@@ -71,11 +71,11 @@ pub mod codec;
 pub mod configuration;
 pub mod conflict;
 pub mod effect;
-pub mod event;
 pub mod eviction;
 pub mod gap;
 pub mod key;
 pub mod layout;
+mod legacy;
 pub mod limits;
 pub mod message;
 pub mod mutants;
@@ -90,8 +90,13 @@ pub mod session;
 pub mod sketch;
 pub mod tombstone;
 pub mod topology;
+#[doc(hidden)]
+pub mod unstable;
 pub mod value;
 pub mod version;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use legacy::event;
 /// The former name of [`mutants`].
 pub use mutants as rules;

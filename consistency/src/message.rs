@@ -1,23 +1,13 @@
-//! The messages that nodes send to each other.
+//! The parts of the messages that nodes send to each other. `unstable/message.rs` lists the messages.
 //!
-//! Each [`Message`] is sent in an [`Envelope`], which identifies the cluster and the sender, and contains the sender's
-//! clock, store sequence and configuration version. This module only defines the types. The subsystems of
-//! [`crate::replica`] implement the protocols, and `replica/dispatch.rs` maps each message to its handler.
-//!
-//! The transport may lose, duplicate and reorder messages, and every handler must tolerate that. A reply identifies its
-//! request, usually by repeating a number from it.
-//!
-//! This file defines the messages for log replication, heartbeats, forwarding and strong operations. Read it first, and
-//! then the file for the protocol that you need:
+//! This file defines the parts for log replication, heartbeats and strong operations. The other protocols have their own files:
 //!
 //! | File | Contents |
 //! | --- | --- |
 //! | `seal.rs` | Sealing a writer's logs |
 //! | `transfer.rs` | Copying a shard's state to another replica |
-//! | `history.rs` | Copying a shard's change history |
 //! | `repair.rs` | Comparing and repairing rows |
 //! | `format1.rs` | Recovering votes in stored format 1 |
-//! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Sending the request IDs of strong values as differences |
 
 use std::sync::Arc;
@@ -25,58 +15,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::configuration::{Chain, StoreName};
+use crate::configuration::StoreName;
 use crate::eviction::{Eviction, Renewed};
-use crate::key::{ClusterId, NodeId, Row, ShardId};
-use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer, StrongValue};
-use crate::request::{Refusal, Reply, Request};
-use crate::roster::{Decree, Roster, Version};
-use crate::tombstone::{Collect, Collected};
+use crate::key::{NodeId, Row, ShardId};
+use crate::register::{Batch, Executed, Promises};
+use crate::roster::{Roster, Version};
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 mod format1;
-mod history;
-mod keyspaces;
 mod repair;
 mod request_ids;
 mod seal;
 mod transfer;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::{Envelope, Message};
 pub use format1::{Handover, HandoverRest, Readmit};
-pub(crate) use history::{HISTORY_ROUND, HistoryPage, HistoryRequest, HistoryRun};
 pub use repair::{Repair, secret};
 pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
-
-/// A message, with the header fields that all messages have.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Envelope {
-    /// The sender's cluster. Messages from other clusters are dropped.
-    pub cluster: ClusterId,
-    /// The sender.
-    pub from: NodeId,
-    /// The sender's start number, which increases with each restart. Once a peer has answered a start, it drops
-    /// messages from earlier starts.
-    pub start: u64,
-    /// The sender's incarnation.
-    pub incarnation: u32,
-    /// The sender's store sequence. While the sender checks for data loss at startup, it is the sequence at its first
-    /// unanswered start.
-    ///
-    /// The sequence is durable if the message is a vote or a heartbeat, or describes the sender's log. In a message of
-    /// the strong register, it is the sequence of the newest write that the message depends on.
-    pub store_sequence: u64,
-    /// The sender's configuration version, or 0 before the first. A receiver does not process the message until it
-    /// knows this version.
-    pub configuration: u64,
-    /// The sender's clock.
-    pub hlc: Hlc,
-    /// The other nodes in the receiver's region to which the receiver must relay the message.
-    pub also: Vec<Receiver>,
-    /// The message.
-    pub message: Message,
-}
 
 /// A node to which a message is relayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -238,240 +197,6 @@ pub struct Delegated {
     pub back: Vec<NodeId>,
 }
 
-/// A message from one replica to another.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Message {
-    // --- liveness and time
-    /// Sent every second, or every 20 ms while a request is waiting at the peer. Never logged.
-    Heartbeat(Heartbeat),
-
-    // --- origin logs
-    /// New entries of the sender's own log, pushed.
-    Append(Append),
-    /// Informs the replicas in the sender's region that its log is committed up to this position.
-    Committed {
-        /// The shard.
-        shard: ShardId,
-        /// The origin of the log.
-        origin: Origin,
-        /// The last committed entry.
-        seq: Seq,
-        /// The number of the writer's term, as the sender knows it; 0 between regions.
-        continuation: Version,
-    },
-    /// The sender has durably stored the receiver's log up to this position.
-    Acknowledge {
-        /// The shard.
-        shard: ShardId,
-        /// The origin of the log.
-        origin: Origin,
-        /// The last stored entry.
-        seq: Seq,
-        /// The number of the writer's term, as the sender knows it; 0 between regions.
-        continuation: Version,
-    },
-    /// Digests of the sender's version vectors, by group of shards. Sent when the overall digests of two nodes differ.
-    ExchangeRequest {
-        /// One digest per group, [`crate::limits::EXCHANGE_GROUPS`] of them.
-        digests: Vec<u64>,
-    },
-    /// The sender's version vectors of the shards in the groups that differed.
-    ExchangeReply {
-        /// The vectors.
-        vectors: Vec<(ShardId, Vec<Prefix>)>,
-    },
-    /// Requests the entries after these prefixes, and the receiver's closed timestamps.
-    Pull {
-        /// The shard.
-        shard: ShardId,
-        /// The log prefixes that the sender already has.
-        have: Vec<Prefix>,
-        /// If the receiver's logs no longer contain all missing entries, it sends the page of rows after this storage
-        /// key. `None` requests only entries, because the sender is copying rows from another peer.
-        after: Option<Bytes>,
-        /// Set only if the sender has lost data. The receiver then also sends rows if it has retired any since this
-        /// time.
-        retired: Option<Hlc>,
-    },
-    /// A page of rows, sent when the sender's logs no longer contain all requested entries.
-    Snapshot(Snapshot),
-    /// A message that compares or repairs rows that differ although no log entry is missing.
-    Repair(Repair),
-    /// The entries that a pull requested.
-    Entries {
-        /// The shard.
-        shard: ShardId,
-        /// The entries of each origin after the requested prefix.
-        runs: Vec<Run>,
-        /// The sender's closed timestamps. Each becomes valid once the receiver has the log prefixes that it lists.
-        statements: Vec<Statement>,
-        /// Whether more entries remain, so that the receiver must pull again.
-        more: bool,
-    },
-
-    // --- the strong register
-    /// Asks an acceptor to promise a ballot.
-    Prepare {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot.
-        ballot: Ballot,
-    },
-    /// The acceptor has promised the ballot.
-    Promised {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot promised.
-        ballot: Ballot,
-        /// The acceptor's state of the row.
-        promise: Promise,
-    },
-    /// Asks an acceptor to accept a value.
-    Accept {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot.
-        ballot: Ballot,
-        /// The value.
-        value: Arc<StrongValue>,
-        /// The sender's next ballot, which the acceptor should promise when it accepts the value.
-        next: Option<Ballot>,
-    },
-    /// The acceptor has accepted the value.
-    Accepted {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot accepted.
-        ballot: Ballot,
-        /// Whether the next ballot is promised, too.
-        along: bool,
-    },
-    /// Asks the next replica on a route to promise the ballot. It executes the operations if its promise completes a
-    /// quorum, and otherwise forwards the message.
-    Delegate(Delegate),
-    /// Asks the next replica on the return route to accept the result of a delegation, and to forward it toward the
-    /// proposer.
-    Delegated(Delegated),
-    /// Asks the coordinator whose ballots win this row to include the sender's batch in its next proposal.
-    Combine {
-        /// The row, epoch and round. The receiver votes in this epoch.
-        vote: Vote,
-        /// The batch.
-        errand: Batch,
-    },
-    /// The batch was included in a proposal, and the proposal was chosen.
-    Combined {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot under which it was chosen.
-        ballot: Ballot,
-        /// The chosen value, and the outcomes of the batch.
-        combined: Combined,
-    },
-    /// The acceptor rejected the ballot, because it has promised a higher one.
-    Nack {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The rejected ballot.
-        ballot: Ballot,
-        /// The higher ballot that the sender has promised.
-        promised: Ballot,
-    },
-    /// Requests an acceptor's state of the row for a strong read.
-    Read {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The ballot of the reader's own accepted value. The response can omit that value.
-        have: Ballot,
-    },
-    /// The response to a strong read.
-    ReadAnswer {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The acceptor's state of the row. The value is omitted if the reader already has it.
-        answer: ReadAnswer,
-    },
-    /// The request was rejected because its shard epoch is outdated.
-    StaleEpoch {
-        /// The row, epoch and round.
-        vote: Vote,
-        /// The sender's epoch.
-        epoch: ShardEpoch,
-    },
-
-    // --- requests served elsewhere
-    /// Asks the receiver to serve a client request on behalf of the sender.
-    Forward {
-        /// The request's number, which the reply repeats.
-        id: u64,
-        /// The receiver's start number for which the request is intended.
-        start: u64,
-        /// The request. Its deadline is the remaining time.
-        request: Request,
-    },
-    /// The result of a forwarded request.
-    Forwarded {
-        /// The number of the request.
-        id: u64,
-        /// The outcome.
-        result: Result<Reply, Refusal>,
-    },
-
-    // --- quotas
-    /// Requests part of the receiver's share of a quota. The receiver transfers it by writing a log entry.
-    AskShare {
-        /// The quota's row.
-        row: Row,
-        /// The minimum amount needed.
-        amount: u64,
-    },
-
-    // --- where logs end
-    /// A message about sealing a writer's logs, between the replicas of one region.
-    Seal(Sealing),
-    /// A message about the roster, which stored format 1 uses instead of seals.
-    Roster(Decree),
-
-    // --- the configuration
-    /// A chosen configuration version, or a Paxos message about the next version.
-    Chain(Chain),
-    /// A message between a replica that is new to a shard or has lost it, and a replica that holds the shard.
-    Transfer(Transfer),
-
-    // --- relaying within a region
-    /// A message from another region, which the sender relays to the receiver.
-    Relayed(Box<Envelope>),
-
-    // --- deleted rows
-    /// Requests one step of a tombstone collection.
-    Collect(Collect),
-    /// The result of one step of a tombstone collection.
-    Collected(Collected),
-
-    // --- starts
-    /// Sent at startup to request the highest store sequence that the peer has seen from the sender.
-    StartAsk,
-    /// The response to `StartAsk`. From now on, the sender durably rejects messages from the requester's earlier
-    /// starts.
-    StartAnswer {
-        /// The requester's highest store sequence that the sender has seen in a heartbeat or in a vote that it used.
-        seen: u64,
-        /// The requester's highest start number that the sender has seen, across all incarnations.
-        seen_start: u64,
-        /// Whether the sender has lost data itself. If so, its response does not count.
-        lost: bool,
-    },
-    /// A [`Fetch`] of votes after a loss, in format 1.
-    Readmit(Readmit),
-    /// The [`Page`] that responds to `Readmit`.
-    Handover(Handover),
-    /// A message was dropped because its timestamp was too far ahead of the time at this node.
-    ClockRefused {
-        /// How far the timestamp was ahead, in milliseconds.
-        ahead_ms: u64,
-    },
-}
-
 /// A node's periodic report of its state to one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
@@ -540,129 +265,4 @@ pub struct Echo {
     /// The time between receiving and echoing the heartbeat, in microseconds. It is subtracted from the measured round
     /// trip.
     pub held_us: u64,
-}
-
-impl Message {
-    /// Whether the message is a vote. A vote may leave the node only after its store sequence is synced.
-    pub fn is_vote(&self) -> bool {
-        // A strong value absorbs this eventual state on the sender's authority, so the state must be durable.
-        if let Message::Combine { errand: batch, .. } = self {
-            return batch.eventual.is_some();
-        }
-        if let Message::Roster(decree) = self {
-            return decree.is_vote();
-        }
-        if let Message::Seal(word) = self {
-            return word.is_vote();
-        }
-        if let Message::Chain(chain) = self {
-            return chain.is_vote();
-        }
-        matches!(
-            self,
-            Message::Promised { .. }
-                | Message::Accepted { .. }
-                | Message::Delegate(_)
-                | Message::Delegated(_)
-                | Message::ReadAnswer { .. }
-                | Message::Heartbeat(_)
-                | Message::Handover(_)
-                | Message::Transfer(Transfer::Page(_))
-                | Message::Collected(_)
-        )
-    }
-
-    /// Whether the message describes the contents of the sender's store up to its store sequence. The receiver can then
-    /// detect if that store is later rolled back.
-    pub fn tells_of_the_store(&self) -> bool {
-        self.is_vote()
-            || matches!(
-                self,
-                Message::StartAsk
-                    | Message::Append(_)
-                    | Message::Committed { .. }
-                    | Message::Acknowledge { .. }
-                    | Message::Entries { .. }
-                    | Message::Snapshot(_)
-                    | Message::Repair(_)
-            )
-    }
-
-    /// Whether the message is valid only while the replicas have the roles that its sender assumed.
-    pub fn is_bound_to_roles(&self) -> bool {
-        matches!(
-            self,
-            Message::Prepare { .. }
-                | Message::Accept { .. }
-                | Message::Delegate(_)
-                | Message::Delegated(_)
-                | Message::Combine { .. }
-                | Message::Collect(_)
-                | Message::Readmit(_)
-                | Message::Seal(_)
-                | Message::Transfer(_)
-        )
-    }
-
-    /// The row of a message of the strong register, or `None` for any other message.
-    pub fn register_row(&self) -> Option<&Row> {
-        match self {
-            Message::Prepare { vote, .. }
-            | Message::Promised { vote, .. }
-            | Message::Accept { vote, .. }
-            | Message::Accepted { vote, .. }
-            | Message::Combine { vote, .. }
-            | Message::Combined { vote, .. }
-            | Message::Nack { vote, .. }
-            | Message::Read { vote, .. }
-            | Message::ReadAnswer { vote, .. }
-            | Message::StaleEpoch { vote, .. } => Some(&vote.row),
-            Message::Delegate(group) => Some(&group.vote.row),
-            Message::Delegated(group) => Some(&group.vote.row),
-            _ => None,
-        }
-    }
-
-    /// The word used in metrics and logs.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Message::Heartbeat(_) => "heartbeat",
-            Message::Append(_) => "append",
-            Message::Committed { .. } => "committed",
-            Message::Acknowledge { .. } => "acknowledge",
-            Message::ExchangeRequest { .. } => "exchange_request",
-            Message::ExchangeReply { .. } => "exchange_reply",
-            Message::Pull { .. } => "pull",
-            Message::Entries { .. } => "entries",
-            Message::Snapshot(_) => "snapshot",
-            Message::Repair(_) => "repair",
-            Message::Prepare { .. } => "prepare",
-            Message::Promised { .. } => "promised",
-            Message::Accept { .. } => "accept",
-            Message::Accepted { .. } => "accepted",
-            Message::Delegate(_) => "delegate",
-            Message::Delegated(_) => "delegated",
-            Message::Relayed(_) => "relayed",
-            Message::Combine { .. } => "combine",
-            Message::Combined { .. } => "combined",
-            Message::Nack { .. } => "nack",
-            Message::Read { .. } => "read",
-            Message::ReadAnswer { .. } => "read_answer",
-            Message::StaleEpoch { .. } => "stale_epoch",
-            Message::Forward { .. } => "forward",
-            Message::Forwarded { .. } => "forwarded",
-            Message::AskShare { .. } => "ask_share",
-            Message::Seal(_) => "seal",
-            Message::Roster(_) => "roster",
-            Message::Chain(_) => "chain",
-            Message::Transfer(_) => "transfer",
-            Message::StartAsk => "start_ask",
-            Message::StartAnswer { .. } => "start_answer",
-            Message::Collect(_) => "collect",
-            Message::Collected(_) => "collected",
-            Message::Readmit(_) => "readmit",
-            Message::Handover(_) => "handover",
-            Message::ClockRefused { .. } => "clock_refused",
-        }
-    }
 }

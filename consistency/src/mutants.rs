@@ -747,6 +747,22 @@ rules! {
     DiscardHidesEarlierLoss: Script("a_discarded_shard_does_not_hide_an_earlier_loss");
     /// A strong write at the highest strong version does not order itself after the previous write.
     LastVersionUnordered: Stories("request_ids");
+    /// A reply or a message leaves before the sync, although its step read a write that is not durable.
+    PendingReadIgnored: Simulator;
+    /// The reply of a step that wrote nothing leaves before the earlier batches are durable.
+    ReplyOvertakesBatch: Simulator;
+    /// A message that is numbered by the clock leaves before the clock's upper bound is durable.
+    ClockClaimIgnored: Simulator;
+    /// A message that describes the sender's state leaves before the earlier batches are durable.
+    StoredClaimIgnored: Simulator;
+    /// A node with an idle disk sends a vote that the sequence file does not cover.
+    IdleVoteSkipsSequenceFile: Simulator;
+    /// A batch in which a node counted its own vote is released before the sequence file covers it.
+    OwnVoteSkipsSequenceFile: Simulator;
+    /// A vote that waited for its batch leaves before the sequence file covers it.
+    HeldVoteSkipsSequenceFile: Simulator;
+    /// A batch lacks the log positions that its steps have changed.
+    BatchOmitsLogPositions: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -1,9 +1,9 @@
 //! The state machine of one node. A [`Replica`] manages all shards that the node stores.
 //!
-//! [`Replica::open`] loads the state from the store. After that, only [`Replica::step`] changes it. A *step* takes the
+//! [`Replica::open`] loads the state from the store. After that, only [`Replica::handle`] changes it. A *step* takes the
 //! time, one event and a read-only view of the store, and produces effects. It never blocks, never fails and reads no
 //! other input. The caller must execute the effects in order, and must hold back messages and replies until the writes
-//! before them are durable. [`crate::effect`] has the exact rules.
+//! before them are durable. `unstable/durability.rs` has the exact rules.
 //!
 //! A step first runs the timers that are due, and then handles its event. It collects its writes and messages in a
 //! `Turn`, and its reads see its own writes. At the end, it emits all writes as one atomic batch, followed by the
@@ -42,7 +42,7 @@
 //! | --- | --- |
 //! | `step.rs` | `Turn`: the writes and effects of the current step |
 //! | `step/writes.rs` | The sorted writes of the current step |
-//! | `bookkeeping.rs` | Storing log positions and the store sequence, once per step or per batch |
+//! | `bookkeeping.rs` | Storing log positions and the store sequence once per batch |
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
 //! | `pending.rs` | Requests in progress, called jobs |
 //! | `shard.rs` | The in-memory state of one shard, including its log positions |
@@ -101,13 +101,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
-use crate::effect::Effect;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
-use crate::message::{Envelope, Message};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Reader};
-use crate::request::{Reason, Refusal};
 use crate::topology::Topology;
+use crate::unstable::{Effect, Envelope, Message, Reason, Refusal};
 use crate::version::{Ballot, Origin};
 
 pub use batches::BatchSizes;
@@ -247,6 +245,8 @@ pub struct Replica {
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
     buffers: TurnBuffers,
+    /// Whether a caller of the released functions ends the batches itself. Only `legacy` uses this.
+    pub(crate) caller_ends_batches: bool,
 
     // The state of each subsystem. Its fields are private to that subsystem.
     strong: strong::StrongState,
@@ -311,12 +311,12 @@ impl Replica {
             woken_for: None,
             damage: None,
             buffers: TurnBuffers::default(),
+            caller_ends_batches: false,
         };
         Ok(replica.restored(reader)?)
     }
 
-    /// Replaces the default sizes of steps and messages. The nodes of a cluster may use different sizes.
-    pub fn set_batch_sizes(&mut self, batches: BatchSizes) {
+    pub(crate) fn resize(&mut self, batches: BatchSizes) {
         self.batches = batches;
         self.eventual.recent_mut().set_caps(&batches.caps);
         self.maintenance

@@ -1,7 +1,7 @@
 //! The driver: runs the core, and executes its effects on the disk and the network.
 //!
 //! The core ([`Replica`]) is a state machine without I/O that holds all shards of a node. One call of
-//! [`Replica::step`], a *step*, takes an event and returns effects: writes, messages and replies. The driver is the
+//! [`Replica::handle`], a *step*, takes an event and returns effects: writes, messages and replies. The driver is the
 //! node's only caller of that function. Async tasks reach the driver through a [`DriverHandle`].
 //!
 //! # Group commit
@@ -20,25 +20,14 @@
 //! so the core always sees its own writes.
 //!
 //! A batch has one write for each record, however many of its steps wrote that record. The log positions and the store
-//! sequence change in nearly every step, so the core encodes them only once for each group
-//! ([`Replica::take_bookkeeping`]).
+//! sequence change in nearly every step, so the core encodes them only once for each group.
 //!
 //! # When replies and messages leave
 //!
-//! The core's memory is ahead of the disk. The driver must therefore hold back anything that a crash could make untrue:
-//!
-//! - A reply leaves immediately if the core marks it as not needing to wait, as for an eventual read, and its step read
-//!   no pending write.
-//! - Any other reply, and any message, may leave immediately only if its step wrote nothing and read no pending write.
-//!   The reply also requires that no group is in flight. The message requires that the state that it reports is durable
-//!   (`driver/claim.rs`). A message that the node only relays for another node is exempt from the condition on its
-//!   step.
-//! - A message of the strong register names the newest write that it depends on. It also leaves immediately, whatever its step wrote,
-//!   if the sequence file has reached that write ([`Envelope::may_leave_early`]).
-//! - Everything else leaves in order, after the sync of its group. Messages from the node to itself follow the same
-//!   rules.
-//! - A vote also waits until the sequence file holds its group's *store sequence*, a counter that increases as the node
-//!   writes. That file lets the next startup detect a store that lost its newest writes ([`crate::store::sequence`]).
+//! The core's memory is ahead of the disk, so the driver must hold back anything that a crash could make untrue. The core decides
+//! what may leave immediately (`consistency/src/unstable/durability.rs`), and the simulator runs the same rules. Everything else leaves
+//! in order, after the sync of its group, including messages from the node to itself. A vote also waits for the sequence file, which
+//! lets the next startup detect a store that lost its newest writes ([`crate::store::sequence`]).
 //!
 //! For example, on a single-node cluster, three eventual requests arrive while group 7 is being synced:
 //!
@@ -88,17 +77,15 @@
 //! 3. `driver/caller.rs`: fair shares of capacity for each caller.
 //! 4. `driver/turns.rs`: the loop of the driver thread.
 //! 5. `driver/group.rs`: the contents of a group.
-//! 6. `driver/claim.rs`: the state that must be durable before each kind of message leaves.
-//! 7. `driver/pipeline.rs`: the commit and release stages.
-//! 8. `driver/failure.rs`: the errors for open requests after a disk failure.
-//! 9. `driver/tips.rs`: durable positions for change streams.
-//! 10. `driver/wanted.rs`: cancellation of long scans.
-//! 11. `driver/clock.rs`: the time that the core sees.
-//! 12. `driver/prefetch.rs`: events that wait for their records.
-//! 13. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
+//! 6. `driver/pipeline.rs`: the commit and release stages.
+//! 7. `driver/failure.rs`: the errors for open requests after a disk failure.
+//! 8. `driver/tips.rs`: durable positions for change streams.
+//! 9. `driver/wanted.rs`: cancellation of long scans.
+//! 10. `driver/clock.rs`: the time that the core sees.
+//! 11. `driver/prefetch.rs`: events that wait for their records.
+//! 12. `driver/shortage.rs`: what a node accepts while its disk is nearly full.
 
 mod caller;
-mod claim;
 mod clock;
 mod failure;
 mod group;
@@ -120,16 +107,15 @@ use hansa_consistency::clock::Now;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Configuration, Proposal};
 use hansa_consistency::effect::Note;
-use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, OpId, RegionId, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::OPEN_REQUESTS_MAX;
-use hansa_consistency::message::Envelope;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
-use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::unstable::{Command, Envelope, Event, Reason, Refusal, Reply, Request};
 use tokio::sync::{oneshot, watch};
 
 use self::caller::Shares;
@@ -146,12 +132,15 @@ use crate::store::{Store, StoreError, View};
 pub use self::caller::Caller;
 pub use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, NewestTip, Tip};
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::driver::{Outbound, Parts, start};
 
 /// How often to check whether a snapshot has become durable.
 const DURABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sends messages to other nodes.
-pub trait Outbound: Send + Sync + 'static {
+pub(crate) trait PeerSender: Send + Sync + 'static {
     /// Queues a message for a peer without blocking. It may drop the message, because the core tolerates loss.
     fn send(&self, to: NodeId, envelope: Envelope);
 }
@@ -212,24 +201,24 @@ pub enum Condition {
 /// Returns a new start number for the node. The number is durable when the function returns.
 pub type NextStart = Box<dyn FnMut() -> io::Result<u64> + Send>;
 
-/// The arguments of [`start`].
-pub struct Parts {
+/// The arguments of [`spawn`].
+pub(crate) struct DriverParts {
     /// A replica that was just opened on `store` and has not yet received `Event::Started`.
-    pub replica: Replica,
+    pub(crate) replica: Replica,
     /// The replica's configuration, used to reopen the replica after a full disk.
-    pub config: Config,
+    pub(crate) config: Config,
     /// The incarnation, start number and data loss flag with which the replica was opened.
-    pub opened: Opened,
+    pub(crate) opened: Opened,
     /// The replica's store. All of its contents must be durable.
-    pub store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn Store>,
     /// The file that holds the store sequence. It must not be ahead of the store.
-    pub sequence: SequenceFile,
+    pub(crate) sequence: SequenceFile,
     /// Called before the replica is reopened.
-    pub next_start: NextStart,
+    pub(crate) next_start: NextStart,
     /// Sends the messages to peers.
-    pub outbound: Arc<dyn Outbound>,
+    pub(crate) outbound: Arc<dyn PeerSender>,
     /// Receives reports for metrics.
-    pub observer: Arc<dyn Observer>,
+    pub(crate) observer: Arc<dyn Observer>,
 }
 
 /// A running driver. Dropping it without [`Driver::stop`] acts like killing the process: pending writes are lost, and the replies and
@@ -249,12 +238,12 @@ pub struct Stuck;
 ///
 /// # Errors
 /// The operating system cannot create a thread.
-pub fn start(parts: Parts) -> io::Result<Driver> {
+pub(crate) fn spawn(parts: DriverParts) -> io::Result<Driver> {
     let meter = Meter::new(parts.replica.store_sequence() > 0);
     start_with(parts, DiskRules::of_process(), meter)
 }
 
-fn start_with(parts: Parts, rules: DiskRules, meter: Meter) -> io::Result<Driver> {
+fn start_with(parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Result<Driver> {
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
@@ -404,7 +393,7 @@ impl DriverHandle {
     /// # Errors
     /// The core's error, or one of these: [`Reason::Overloaded`] immediately if this [`Caller`] has too many waiting requests,
     /// [`Reason::StoreFailed`] if the disk is full or has failed, and [`Reason::ShuttingDown`] if the node is stopping.
-    pub async fn request(&self, request: Request) -> Result<Reply, Refusal> {
+    pub(crate) async fn submit(&self, request: Request) -> Result<Reply, Refusal> {
         let full = || {
             Refusal::not_applied(
                 Reason::Overloaded,
@@ -434,7 +423,7 @@ impl DriverHandle {
     }
 
     /// Queues a peer's message whose encoded size is `bytes`. Waits while the queue is full, which slows the sender down.
-    pub async fn received(&self, envelope: Envelope, bytes: usize) {
+    pub(crate) async fn deliver(&self, envelope: Envelope, bytes: usize) {
         self.mailbox.received(envelope, bytes).await;
     }
 
@@ -450,7 +439,7 @@ impl DriverHandle {
 
     /// Makes the replica reject requests that peers forward from now on.
     pub(crate) fn begin_shutdown(&self) {
-        self.mailbox.put(Mail::BeginShutdown);
+        self.mailbox.put(Mail::Event(Event::BeginShutdown));
     }
 
     /// Waits until the driver has handled all earlier events and peer messages, has sent the resulting replies and messages, and
@@ -468,7 +457,7 @@ impl DriverHandle {
 
     /// Makes the replica fetch a row from a peer, because its stored record is damaged.
     pub(crate) fn report_damaged_row(&self, row: hansa_consistency::key::Row) {
-        self.mailbox.put(Mail::DamagedRow(row));
+        self.mailbox.put(Mail::Event(Event::DamagedRow(row)));
     }
 
     /// Asks the core to evict a region that will not return soon. Nothing happens if the core rejects the eviction.
@@ -569,7 +558,7 @@ impl DriverHandle {
     /// # Errors
     /// [`Reason::Damaged`] if a record of the shard is damaged, [`Reason::StoreFailed`] if the shard cannot be read for another
     /// reason, and [`Reason::ShuttingDown`] if the driver has ended.
-    pub async fn digest(&self, shard: ShardId) -> Result<u128, Refusal> {
+    pub(crate) async fn shard_digest(&self, shard: ShardId) -> Result<u128, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let waiting = Arc::new(());
         let by = Arc::downgrade(&waiting);
@@ -604,7 +593,7 @@ impl DriverHandle {
     /// # Errors
     /// [`Reason::StoreFailed`] if the store cannot be read or the disk does not respond, and [`Reason::ShuttingDown`] if the driver
     /// has ended.
-    pub async fn view(&self) -> Result<Box<dyn View>, Refusal> {
+    pub(crate) async fn durable_view(&self) -> Result<Box<dyn View>, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let failed = |error: &dyn fmt::Display| {
             let message = format!("{error}; try another node");

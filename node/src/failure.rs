@@ -12,8 +12,9 @@ use hansa_consistency::changes::CursorError;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::ClusterId;
 use hansa_consistency::limits::VALUE_BYTES_MAX;
-use hansa_consistency::request::{Applied, Reason, Refusal};
+use hansa_consistency::request::Applied;
 use hansa_consistency::session::{SessionToken, TokenError};
+use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -109,7 +110,7 @@ impl Failure {
 
     /// The topology has no such keyspace.
     pub fn unknown_keyspace() -> Failure {
-        Failure::refused(
+        Failure::rejected(
             Reason::UnknownKeyspace,
             "no such keyspace; list the keyspaces with `hansa keyspace list` or Admin.Topology",
         )
@@ -118,12 +119,12 @@ impl Failure {
 
     /// The keyspace's type does not support the call.
     pub fn wrong_type(field: &'static str, message: impl Into<String>) -> Failure {
-        Failure::refused(Reason::WrongType, message).at(field)
+        Failure::rejected(Reason::WrongType, message).at(field)
     }
 
     /// The call is not supported at this level.
     pub fn level_not_supported(message: impl Into<String>) -> Failure {
-        Failure::refused(Reason::LevelNotSupported, message).at("options.level")
+        Failure::rejected(Reason::LevelNotSupported, message).at("options.level")
     }
 
     /// A majority of regions cannot be reached within the time limit of a consistency preference.
@@ -185,7 +186,7 @@ impl Failure {
                     "the cursor contains a timestamp from the future ({ahead}); send the request \
                      to another node"
                 );
-                return Failure::refused(Reason::ClockOutOfBounds, message).at("cursor");
+                return Failure::rejected(Reason::ClockOutOfBounds, message).at("cursor");
             }
             CursorError::Token(TokenError::Malformed) => "is corrupted or malformed",
             CursorError::Token(TokenError::NewerVersion { .. }) => {
@@ -223,7 +224,7 @@ impl Failure {
     pub(crate) fn of_neighbour(error: v1::Error) -> Failure {
         let same = [Reason::Invalid, Reason::TooStale, Reason::QuorumUnreachable];
         match same.into_iter().find(|it| it.name() == error.reason) {
-            Some(reason) => Failure::refused(reason, error.message),
+            Some(reason) => Failure::rejected(reason, error.message),
             None if error.reason == "CURSOR_TOO_OLD" => {
                 Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", error.message)
             }
@@ -232,7 +233,7 @@ impl Failure {
                     "another node that stores some of these shards returned an error: {}",
                     error.message
                 );
-                Failure::refused(Reason::NotHere, message)
+                Failure::rejected(Reason::NotHere, message)
             }
         }
     }
@@ -321,12 +322,12 @@ impl Failure {
     }
 
     /// A request handler rejects a request for one of the core's reasons. Nothing was applied.
-    pub fn refused(reason: Reason, message: impl Into<String>) -> Failure {
-        Failure::of(ClusterId(0), Refusal::not_applied(reason, message))
+    pub(crate) fn rejected(reason: Reason, message: impl Into<String>) -> Failure {
+        Failure::from_refusal(ClusterId(0), Refusal::not_applied(reason, message))
     }
 
     /// Whether the failure has this reason.
-    pub fn is(&self, reason: Reason) -> bool {
+    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
         self.reason == reason.name()
     }
 
@@ -345,14 +346,14 @@ impl Failure {
 
         Failure {
             applied,
-            ..Failure::refused(Reason::DeadlineExceeded, message)
+            ..Failure::rejected(Reason::DeadlineExceeded, message)
         }
     }
 
     /// The node does not accept clients, for example because it is drained or stopping.
     pub fn closed(why: &'static str) -> Failure {
         let message = format!("this node is {why}; send the request to another node");
-        Failure::refused(Reason::ShuttingDown, message)
+        Failure::rejected(Reason::ShuttingDown, message)
     }
 
     /// The node is drained.
@@ -361,7 +362,7 @@ impl Failure {
     }
 
     /// Converts an error of the core.
-    pub fn of(cluster: ClusterId, refusal: Refusal) -> Failure {
+    pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
         let (code, retry_after) = kind(refusal.reason);
         Failure {
             applied: refusal.applied,
@@ -519,7 +520,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
         // Not ABORTED, which tells a client that it is safe to read and try again.
         Reason::UnknownOutcome => (Code::Unknown, None),
         Reason::Overloaded => (Code::ResourceExhausted, after(100)),
-        Reason::Damaged | Reason::SessionLost => (Code::DataLoss, None),
+        Reason::Damaged | Reason::KeyspaceLost | Reason::SessionLost => (Code::DataLoss, None),
     }
 }
 
@@ -583,7 +584,7 @@ mod tests {
         let mut refusal = Refusal::not_applied(Reason::ConditionFailed, "another version");
         refusal.etag = Bytes::from_static(&[1, 255]);
         refusal.context = Context::of(RegionId(1), Hlc(9));
-        let failure = Failure::of(ClusterId(7), refusal);
+        let failure = Failure::from_refusal(ClusterId(7), refusal);
         let token = failure.session_token.clone();
         assert!(!token.is_empty());
 
@@ -616,7 +617,8 @@ mod tests {
                 content: Some(v1::batch_row::Content::Value(vec![7; bytes].into())),
                 ..v1::BatchRow::default()
             };
-            let failure = Failure::refused(Reason::ConditionFailed, "no").with_current(row.clone());
+            let failure =
+                Failure::rejected(Reason::ConditionFailed, "no").with_current(row.clone());
             let status = failure.clone().into_status(Hlc::ZERO);
             let info = status.get_details_error_info().unwrap();
             let expected = fits.then(|| hex(&row.encode_to_vec()));
@@ -627,7 +629,7 @@ mod tests {
 
     #[test]
     fn overload_has_a_retry_delay_and_an_unknown_outcome_does_not() {
-        let status = |refusal| Failure::of(ClusterId(7), refusal).into_status(Hlc::ZERO);
+        let status = |refusal| Failure::from_refusal(ClusterId(7), refusal).into_status(Hlc::ZERO);
         let overloaded = status(Refusal::not_applied(Reason::Overloaded, "full"));
         assert!(
             overloaded

@@ -15,7 +15,7 @@ use std::time::Instant;
 use hansa_consistency::changes::{CachedPages, ChangesError, Cursor, Ends, Filter, Page, Tail};
 use hansa_consistency::key::{Row, partition_prefix};
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::{Reason, Refusal};
+use hansa_consistency::unstable::{Reason, Refusal};
 use tokio::sync::Notify;
 
 use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};

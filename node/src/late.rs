@@ -22,7 +22,8 @@ use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::{Command, Level, Refusal};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Refusal};
 use hansa_consistency::value::State;
 use tokio::task::spawn_blocking;
 
@@ -212,7 +213,7 @@ impl LateRowMerger {
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
             let asked = self
                 .driver
-                .request(plain(merge, Level::Eventual, 0, deadline));
+                .submit(plain(merge, Level::Eventual, 0, deadline));
             match asked.await {
                 Err(refusal) if refusal.reason.may_pass_for_merge() => {}
                 done => return done.map(drop),

@@ -108,6 +108,7 @@ pub mod http;
 pub mod identity;
 pub mod json;
 mod late;
+mod legacy;
 pub mod limits;
 mod lock;
 mod maintenance;

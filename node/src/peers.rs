@@ -35,7 +35,8 @@ use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{DetachedRequestIds, Envelope};
+use hansa_consistency::message::DetachedRequestIds;
+use hansa_consistency::unstable::Envelope;
 use hansa_proto::v1::{PeerFrame, peer_frame};
 use prost::Message as _;
 use tokio::runtime::Handle;
@@ -47,14 +48,14 @@ use self::outbox::{Outbox, Parcel};
 use self::request_ids::QueuedRequestIds;
 pub use self::start::StartArguments;
 use crate::certs::Certs;
-use crate::driver::{DriverHandle, Outbound};
+use crate::driver::{DriverHandle, PeerSender};
 use crate::greeting::Greeting;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
 use crate::service::Edge;
 use crate::settings::{Derived, LiveNames, Names, Settings};
-use crate::wire::envelope_to_wire;
+use crate::wire::encode_envelope;
 
 /// How long the links to and from the nodes that a rollback removes stay open, for the replies to the writes that those nodes have
 /// forwarded. This is the SDK's default deadline.
@@ -136,7 +137,7 @@ impl Oversized {
     }
 }
 
-impl Outbound for Outboxes {
+impl PeerSender for Outboxes {
     fn send(&self, to: NodeId, mut envelope: Envelope) {
         let boxes = self.boxes.borrow();
         let Some(outbox) = boxes.get(&to) else {
@@ -153,11 +154,11 @@ impl Outbound for Outboxes {
             return dropped(0);
         };
         let ids = match self.greeting.get().is_some_and(|it| it.writes_format_3()) {
-            true => DetachedRequestIds::take(&mut envelope.message),
+            true => DetachedRequestIds::detach(&mut envelope.message),
             false => None,
         };
         let frame = PeerFrame {
-            body: Some(peer_frame::Body::Envelope(envelope_to_wire(envelope))),
+            body: Some(peer_frame::Body::Envelope(encode_envelope(envelope))),
         };
         let bytes = frame.encoded_len();
         let id_bytes = ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes);
@@ -312,7 +313,8 @@ impl Peers {
 mod tests {
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
-    use hansa_consistency::message::{Message, Snapshot};
+    use hansa_consistency::message::Snapshot;
+    use hansa_consistency::unstable::Message;
 
     use super::*;
     use crate::residency::tests::names;

@@ -22,8 +22,8 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::conflict::Conflict;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, prefix_end};
 use hansa_consistency::layout;
-use hansa_consistency::message::Message;
 use hansa_consistency::port::Family;
+use hansa_consistency::unstable::Message;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::erasure::eraser;

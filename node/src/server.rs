@@ -56,7 +56,9 @@ use crate::background::BackgroundThread;
 use crate::certs::Certs;
 use crate::configuration::{self, ConfigurationFollower};
 use crate::defaults::DefaultLevels;
-use crate::driver::{self, Driver, DriverHandle, NextStart, Observer, Outbound, Parts, Stuck};
+use crate::driver::{
+    self, Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, Stuck,
+};
 use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
@@ -349,14 +351,14 @@ async fn serve_store(
     let (opened, store) = (node.opened, Arc::clone(&node.store));
     let metrics = Arc::new(Metrics::live(names.clone(), me));
     let outboxes = Outboxes::live(names, me, Arc::clone(&metrics));
-    let driver = driver::start(Parts {
+    let driver = driver::spawn(DriverParts {
         replica: node.replica,
         config: node.config,
         opened,
         store: node.store,
         sequence: node.sequence,
         next_start: next_start(node.identity, node.identity_path),
-        outbound: Arc::clone(&outboxes) as Arc<dyn Outbound>,
+        outbound: Arc::clone(&outboxes) as Arc<dyn PeerSender>,
         observer: Arc::clone(&metrics) as Arc<dyn Observer>,
     })
     .map_err(start_error("starting the driver"))?;

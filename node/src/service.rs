@@ -34,7 +34,8 @@ use std::time::{Duration, Instant};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
-use hansa_consistency::request::{Applied, Reason, Reply, Request};
+use hansa_consistency::request::Applied;
+use hansa_consistency::unstable::{Reason, Reply, Request};
 use hansa_proto::v1;
 use tonic::Status;
 
@@ -162,7 +163,7 @@ impl Edge {
     /// Rejects a request if this node has not joined the cluster yet.
     fn check_joined(&self) -> Result<(), Failure> {
         match self.is_joining() {
-            true => Err(Failure::refused(
+            true => Err(Failure::rejected(
                 Reason::NotHere,
                 NotServing::Joining.to_string(),
             )),
@@ -213,12 +214,12 @@ impl Edge {
         };
         let left = request.deadline.saturating_sub(self.driver.monotonic());
         let keyspace = request.command.shard().keyspace;
-        let answer = self.driver.request(request);
+        let answer = self.driver.submit(request);
         match tokio::time::timeout(left + DEADLINE_GRACE, answer).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(refusal)) => {
                 let refusal = self.name_lost_keyspace(keyspace, refusal);
-                Err(Failure::of(self.names().cluster(), refusal))
+                Err(Failure::from_refusal(self.names().cluster(), refusal))
             }
             Err(_) => Err(Failure::late(late)),
         }

@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Message;
 use crate::codec::{DecodeError, Decoded, Decoder, Encoder};
 use crate::key::Row;
 use crate::limits::{REQUEST_ID_CACHE_BYTES, REQUEST_ID_LINK_BYTES_MIN, REQUEST_IDS_PER_PAGE};
 use crate::register::StrongValue;
 use crate::register::strong_value::put_each;
 use crate::register::strong_value::request_ids::{Remembered, RequestIds, TableCache};
+use crate::unstable::Message;
 
 /// A table of request IDs that was taken out of a message.
 #[derive(Debug)]
@@ -34,7 +34,8 @@ pub struct DetachedRequestIds {
 impl DetachedRequestIds {
     /// Takes the request IDs out of the strong value in a message. Returns `None`, and leaves the message unchanged, if the message
     /// has no such value or the value has only a few request IDs.
-    pub fn take(message: &mut Message) -> Option<DetachedRequestIds> {
+    #[doc(hidden)]
+    pub fn detach(message: &mut Message) -> Option<DetachedRequestIds> {
         let (row, value) = strong_value_of(message)?;
         (value.request_ids().len() > REQUEST_IDS_PER_PAGE).then(|| DetachedRequestIds {
             row: row.clone(),
@@ -99,7 +100,8 @@ impl RequestIdDecoder {
     /// # Errors
     /// [`DecodeError`] if the difference is malformed, or does not fit the message or the earlier differences. The caller must then
     /// drop the message and close the connection.
-    pub fn restore(&mut self, message: &mut Message, difference: &Bytes) -> Decoded<()> {
+    #[doc(hidden)]
+    pub fn attach(&mut self, message: &mut Message, difference: &Bytes) -> Decoded<()> {
         let what = "difference of request IDs";
         let malformed = || DecodeError::Malformed { what };
         let (row, value) = strong_value_of(message).ok_or_else(malformed)?;
@@ -176,7 +178,7 @@ mod tests {
     }
 
     fn encode(encoder: &mut RequestIdEncoder, mut message: Message) -> (Message, Bytes) {
-        let ids = DetachedRequestIds::take(&mut message).unwrap();
+        let ids = DetachedRequestIds::detach(&mut message).unwrap();
         (message, encoder.encode(ids))
     }
 
@@ -186,7 +188,7 @@ mod tests {
         let mut decoder = RequestIdDecoder::default();
         let mut send = |sent: Message| {
             let (mut message, difference) = encode(&mut encoder, sent.clone());
-            decoder.restore(&mut message, &difference).unwrap();
+            decoder.attach(&mut message, &difference).unwrap();
             assert_eq!(message, sent);
             difference.len()
         };
@@ -204,7 +206,7 @@ mod tests {
         let [first, _, third] = [0, 1, 2].map(|it| encode(&mut encoder, accept(0, it)));
         let mut decoder = RequestIdDecoder::default();
         let mut restore =
-            |(mut message, bytes): (Message, Bytes)| decoder.restore(&mut message, &bytes).is_ok();
+            |(mut message, bytes): (Message, Bytes)| decoder.attach(&mut message, &bytes).is_ok();
         assert!(!restore(third.clone()));
         assert!(!restore((Message::StartAsk, first.1.clone())));
         assert!(restore(first));

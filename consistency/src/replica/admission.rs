@@ -12,8 +12,9 @@ use crate::limits::{
     TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
 };
 use crate::register::Alteration;
-use crate::request::{Command, Level, Reason, Refusal, Request, usage, usage_of_field};
+use crate::request::{Level, usage, usage_of_field};
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
+use crate::unstable::{Command, Reason, Refusal, Request};
 
 const BUNDLE_LEVEL: &str = "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus";
 

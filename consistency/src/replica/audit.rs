@@ -95,6 +95,9 @@ impl Replica {
         for (shard, held) in &self.shards {
             for (origin, memory) in &held.logs {
                 let store = stored.remove(&(*shard, *origin)).unwrap_or_default();
+                if self.bookkeeping.is_outdated(*shard, *origin) {
+                    continue;
+                }
                 // After a data loss, startup shortens the node's own logs only in memory.
                 let is_shortened = origin.node == self.me.node && memory.logged < store.logged;
                 if positions(memory) != positions(&store)
@@ -104,6 +107,7 @@ impl Replica {
                 }
             }
         }
+        stored.retain(|(shard, origin), _| !self.bookkeeping.is_outdated(*shard, *origin));
         for (shard, origin) in stored.keys() {
             faults.push(format!(
                 "log {origin:?} of {shard:?}: stored, but not in memory"

@@ -1,8 +1,7 @@
 //! The records that nearly every writing step changes: the log positions and the store sequence.
 //!
-//! They must be in the same atomic batch as the entries and rows that they describe. By default, each step writes them. A caller
-//! that combines several steps into one batch can instead collect them once per batch, because only their last values count.
-//! No step reads these records, so the steps behave the same in both cases.
+//! They must be in the same atomic batch as the entries and rows that they describe. Only their last values count, and no step reads
+//! them, so they are written once, when the caller ends the batch.
 
 use std::collections::BTreeSet;
 
@@ -20,39 +19,39 @@ use super::step::Turn;
 /// The records that are out of date in the store.
 #[derive(Debug, Default)]
 pub(super) struct Bookkeeping {
-    /// Whether the caller collects the records.
-    is_deferred: bool,
     /// The first shard and the origin of each record of log positions.
     log_positions: BTreeSet<(ShardId, Origin)>,
     store_sequence: bool,
 }
 
-impl Replica {
-    /// Makes all later steps omit the log positions and the store sequence from their writes.
-    ///
-    /// The caller must then end each atomic batch with the writes of [`Replica::take_bookkeeping`]. A batch without them corrupts
-    /// the store. A step that changes anything still emits at least one write.
-    pub fn defer_bookkeeping(&mut self) {
-        self.bookkeeping.is_deferred = true;
+impl Bookkeeping {
+    /// Whether the stored positions of a log are out of date until the batch ends.
+    pub(super) fn is_outdated(&self, shard: ShardId, origin: Origin) -> bool {
+        let first = *layout::shards_with(shard).start();
+        self.log_positions.contains(&(first, origin))
     }
+}
 
-    /// The writes that steps have omitted since the last call. See [`Replica::defer_bookkeeping`].
-    #[must_use]
-    pub fn take_bookkeeping(&mut self) -> Vec<Write> {
+impl Replica {
+    /// The writes that end the open batch.
+    pub(crate) fn end_batch(&mut self) -> Vec<Write> {
+        if self.rules.broken(Mutant::BatchOmitsLogPositions) {
+            self.bookkeeping.log_positions.pop_last();
+        }
         let mut writes = Vec::new();
         self.write_bookkeeping(|write| writes.push(write));
         writes
     }
 
     /// Ends a step that has written something or moved a log.
-    pub(crate) fn store_bookkeeping(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn note_bookkeeping(&mut self, turn: &mut Turn<'_>) {
         for (shard, origin) in turn.take_moved() {
             let first = *layout::shards_with(shard).start();
             self.bookkeeping.log_positions.insert((first, origin));
         }
         self.bookkeeping.store_sequence = true;
         // A step without writes would look like a read, whose effects need not wait for a sync.
-        if !self.bookkeeping.is_deferred || !turn.has_written() {
+        if !turn.has_written() {
             self.write_bookkeeping(|write| turn.write(write));
         }
     }

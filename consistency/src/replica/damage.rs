@@ -4,7 +4,7 @@
 
 use crate::effect::Note;
 use crate::port::{Damaged, Family};
-use crate::request::{Reason, Refusal};
+use crate::unstable::{Reason, Refusal};
 
 use super::Replica;
 use super::step::Turn;

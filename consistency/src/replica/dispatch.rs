@@ -1,4 +1,4 @@
-//! The entry point of the state machine. [`Replica::step`] routes each event to the subsystem that handles it.
+//! The entry point of the state machine. [`Replica::handle`] routes each event to the subsystem that handles it.
 //!
 //! This is the highest layer: it calls all other subsystems, and none of them calls it. A step has five parts:
 //!
@@ -7,7 +7,7 @@
 //! 3. Handle the event. A message from a peer is dropped if it comes from another cluster, from an unknown node or from
 //!    an earlier run of the peer, or if its timestamp is too far ahead.
 //! 4. Handle the internal events that subsystems have queued, until none is left.
-//! 5. Add the changed log positions, the clock's upper bound and the store sequence to the step's writes as needed.
+//! 5. Add the clock's upper bound to the step's writes if needed, and note the changed log positions for the end of the batch.
 //!    Then emit the writes, followed by the messages and replies.
 //!    Each message of the strong register names the newest write that it depends on.
 //!
@@ -20,20 +20,20 @@
 //! | --- | --- |
 //! | `requests.rs` | Admission and routing of client requests |
 //! | `links.rs` | Sender checks, heartbeats, and peers that connect or disconnect |
-//! | `prefetch.rs` | Predictions of the records that a step reads |
+//! | `prefetch.rs`, `prefetch_reader.rs` | Predictions of the records that a step reads |
 
 mod links;
 pub(super) mod prefetch;
+mod prefetch_reader;
 mod requests;
 
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
-use crate::effect::{Effect, Note};
-use crate::event::Event;
+use crate::effect::Note;
 use crate::key::NodeId;
 use crate::layout;
-use crate::message::{Envelope, Message};
 use crate::port::{Damaged, Family, Reader};
+use crate::unstable::{Effect, Envelope, Event, History, Message};
 
 use super::internal_events::InternalEvent;
 use super::sessions::time::HeartbeatTime;
@@ -59,39 +59,44 @@ impl Replica {
     }
 
     /// Handles one event. Appends the effects in the order in which the caller must execute them.
-    pub fn step(&mut self, now: Now, event: Event, reader: &dyn Reader, effects: &mut Vec<Effect>) {
-        self.take_step(now, None, event, reader, effects, None);
-    }
-
-    /// Like [`Replica::step`], but does not run the timers that scan the store. It appends those that are due to `tasks`, and the
-    /// caller must pass each of them to [`Replica::run_task`] soon. The result is the same as that of a late timer.
-    pub fn step_foreground(
+    #[doc(hidden)]
+    pub fn handle(
         &mut self,
         now: Now,
         event: Event,
         reader: &dyn Reader,
         effects: &mut Vec<Effect>,
-        tasks: &mut Vec<BackgroundTask>,
     ) {
-        self.take_step(now, None, event, reader, effects, Some(tasks));
+        let mut tasks = Vec::new();
+        self.dispatch(now, event, reader, effects, Some(&mut tasks));
+        effects.extend(tasks.into_iter().map(Effect::Task));
     }
 
-    /// Takes a step that runs a task of this replica. Like [`Replica::step_foreground`], it may produce further tasks.
-    pub fn run_task(
+    /// Handles one event. If `tasks` is given, the timers that scan the store are added to it instead of being run.
+    pub(crate) fn dispatch(
         &mut self,
         now: Now,
-        task: BackgroundTask,
+        event: Event,
         reader: &dyn Reader,
         effects: &mut Vec<Effect>,
-        tasks: &mut Vec<BackgroundTask>,
+        tasks: Option<&mut Vec<BackgroundTask>>,
     ) {
-        self.take_step(now, Some(task), Event::Tick, reader, effects, Some(tasks));
+        match event {
+            // These events need neither the time nor the store, so they take no step.
+            Event::EndBatch => {
+                let writes = self.end_batch();
+                effects.extend((!writes.is_empty()).then_some(Effect::Persist(writes)));
+            }
+            Event::BeginShutdown => self.on_shutdown(),
+            Event::DamagedRow(row) => self.on_damaged_row(row),
+            Event::Resize(sizes) => self.resize(*sizes),
+            event => self.take_step(now, event, reader, effects, tasks),
+        }
     }
 
     fn take_step(
         &mut self,
         now: Now,
-        task: Option<BackgroundTask>,
         event: Event,
         reader: &dyn Reader,
         effects: &mut Vec<Effect>,
@@ -100,8 +105,8 @@ impl Replica {
         let now = self.time_of(now, &event);
         let mut turn = Turn::new(now, reader);
         turn.reuse(std::mem::take(&mut self.buffers));
-        if let Some(BackgroundTask(timer)) = task {
-            self.on_timer(&mut turn, timer);
+        if let Event::Task(BackgroundTask(timer)) = &event {
+            self.on_timer(&mut turn, timer.clone());
         }
         self.run_timers(&mut turn, tasks);
         match event {
@@ -111,7 +116,7 @@ impl Replica {
             Event::Received(envelope) => self.on_received(&mut turn, envelope),
             Event::LinkUp(node) => self.on_link_up(&mut turn, node),
             Event::LinkDown(node) => self.on_link_down(&mut turn, node),
-            Event::Tick => {}
+            Event::Tick | Event::Task(_) => {}
             Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
             Event::Listening(listens) => self.on_listening(&mut turn, listens),
             Event::Evict(region) => self.on_evict(&mut turn, region),
@@ -122,6 +127,7 @@ impl Replica {
             Event::AdoptEpoch { shard, epoch } => {
                 self.adopt_epoch(&mut turn, shard, epoch);
             }
+            Event::EndBatch | Event::BeginShutdown | Event::DamagedRow(_) | Event::Resize(_) => {}
         }
         self.process_internal_events(&mut turn);
         let first = effects.len();
@@ -171,7 +177,7 @@ impl Replica {
         if turn.has_written() {
             self.store_closed_timestamps(&mut turn);
             self.store_sequence += 1;
-            self.store_bookkeeping(&mut turn);
+            self.note_bookkeeping(&mut turn);
         }
         let next = self.timers.first().map(|(at, _)| *at);
         if next != self.woken_for {
@@ -259,6 +265,12 @@ impl Replica {
             Message::Roster(decree) => self.on_decree(turn, from, decree),
             Message::Chain(word) => self.on_chain(turn, from, word),
             Message::Transfer(word) => self.on_transfer(turn, from, word),
+            Message::History(History::Request(shard, request)) => {
+                self.on_history_request(turn, from, shard, &request);
+            }
+            Message::History(History::Page(shard, page)) => {
+                self.on_history_page(turn, from, shard, page);
+            }
             Message::StartAsk => self.on_start_ask(turn, from),
             Message::StartAnswer {
                 seen,

@@ -48,9 +48,9 @@ use std::sync::Arc;
 use crate::clock::Hlc;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
-use crate::message::Envelope;
 use crate::mutants::Rules;
 use crate::port::{Damaged, Reader};
+use crate::unstable::Envelope;
 
 use self::reconfigure::{absence, chain, moving};
 use self::rejoin::{lost, start, stores};

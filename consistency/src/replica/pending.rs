@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
-use crate::request::{Applied, Reason, Refusal, Reply, Request};
+use crate::request::Applied;
+use crate::unstable::{Reason, Refusal, Reply, Request};
 
 use super::step::Turn;
 use super::{Replica, Timer};
-use crate::effect::{Effect, Note};
-use crate::message::Message;
+use crate::effect::Note;
 use crate::mutants::Mutant;
+use crate::unstable::{Effect, Message};
 use crate::version::Dot;
 
 /// The ID of a request in progress on this replica.

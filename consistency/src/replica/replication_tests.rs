@@ -18,7 +18,6 @@ use bytes::Bytes;
 
 use super::*;
 use crate::codec::Encode;
-use crate::event::Event;
 use crate::key::ClusterId;
 use crate::key::KeyspaceId;
 use crate::layout;
@@ -28,10 +27,10 @@ use crate::limits::{
 use crate::message::{Append, Echo, Heartbeat, Prefix, Run, Statement};
 use crate::port::Family;
 use crate::record::{Change, Entry};
-use crate::request::{Command, Reply};
-use crate::request::{Level, Request};
+use crate::request::Level;
 use crate::session::Context;
 use crate::topology::{Keyspace, Mixing, ValueType};
+use crate::unstable::{Command, Event, Reply, Request};
 use crate::value::State;
 use crate::version::{Dot, Seq, Stamp, Tag};
 
@@ -75,6 +74,8 @@ struct Fixture {
     pings: u64,
     /// The bytes of keys and values that were written to each family.
     written: BTreeMap<Family, usize>,
+    /// Whether each step is a batch of its own.
+    ends_batches: bool,
 }
 
 fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
@@ -142,6 +143,7 @@ impl Fixture {
             next_op: 0,
             pings: 0,
             written: BTreeMap::new(),
+            ends_batches: true,
         };
         bench.feed(Event::Started);
         bench.expect_no_answers();
@@ -180,7 +182,13 @@ impl Fixture {
 
     fn feed(&mut self, event: Event) {
         let mut effects = Vec::new();
-        self.replica.step(self.now, event, &self.disk, &mut effects);
+        self.replica
+            .handle(self.now, event, &self.disk, &mut effects);
+        if self.ends_batches {
+            self.replica
+                .handle(self.now, Event::EndBatch, &self.disk, &mut effects);
+        }
+        let mut tasks = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Persist(writes) => {
@@ -203,7 +211,11 @@ impl Fixture {
                 | Effect::Outdated(_)
                 | Effect::Wake(_)
                 | Effect::Note(_) => {}
+                Effect::Task(task) => tasks.push(task),
             }
+        }
+        for task in tasks {
+            self.feed(Event::Task(task));
         }
     }
 

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::clock::{ClockAhead, Hlc};
 use crate::key::RegionId;
 use crate::limits::BUNDLE_BYTES_MAX;
-use crate::request::{Answer, Found, Reason, Refusal, Reply};
+use crate::request::Found;
+use crate::unstable::{Answer, Reason, Refusal, Reply};
 use crate::value::{Overflow, State, Unwritable};
 
 /// The error message for a retry whose level differs from that of the first attempt.

@@ -9,22 +9,22 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::effect::{Effect, Note};
-use hansa_consistency::event::Event;
+use hansa_consistency::effect::Note;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
 use hansa_consistency::limits::{
     COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, RECOVERY_ROWS_PER_TICK,
     RECOVERY_SLOTS_LOOKED, RECOVERY_SLOTS_MS, ROW_QUEUE_MAX, SCAN_VISITED_MAX, TRANSFER_ROW_BYTES,
 };
-use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
+use hansa_consistency::message::{Snapshot, Vote};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention};
-use hansa_consistency::request::{
-    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
-};
+use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::{
+    Answer, Command, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request, Scan,
+};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 
@@ -194,7 +194,11 @@ impl Alone {
     /// Runs one step. Messages to the node itself stay queued.
     fn feed(&mut self, event: Event) {
         let mut effects = Vec::new();
-        self.replica.step(self.now, event, &self.disk, &mut effects);
+        for event in [event, Event::EndBatch] {
+            self.replica
+                .handle(self.now, event, &self.disk, &mut effects);
+        }
+        let mut tasks = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Persist(writes) => {
@@ -211,8 +215,12 @@ impl Alone {
                     self.replies.insert(id, result);
                 }
                 Effect::Note(note) => self.notes.push(note),
+                Effect::Task(task) => tasks.push(task),
                 _ => {}
             }
+        }
+        for task in tasks {
+            self.feed(Event::Task(task));
         }
     }
 
@@ -424,12 +432,12 @@ fn a_scan_over_deleted_rows_ends_early_and_returns_the_next_key() {
     let mut alone = Alone::new();
     let rows = deleted(&mut alone, REGISTERS, SCAN_VISITED_MAX + 1);
     let shard = rows[0].shard();
-    let scan = Scan {
-        keyspace: shard.keyspace,
-        from: shard.prefix().to_vec().into(),
-        to: shard.end().unwrap().to_vec().into(),
-        limit: 10,
-    };
+    let scan = Scan::ascending(
+        shard.keyspace,
+        shard.prefix().to_vec().into(),
+        shard.end().unwrap().to_vec().into(),
+        10,
+    );
     let id = alone.ask(Level::Eventual, Command::Scan(scan));
     let page = Answer::Page {
         rows: Vec::new(),

@@ -13,7 +13,8 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::request::{Answer, Command, Level, Request, Scan};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Answer, Command, Request, Scan};
 use hansa_consistency::value::State;
 
 use crate::support::Play;
@@ -26,9 +27,8 @@ const QUOTAS: KeyspaceId = KeyspaceId(8);
 fn lower(play: &mut Play, adjust: impl Fn(&mut BatchSizes)) {
     let mut sizes = BatchSizes::default();
     adjust(&mut sizes);
-    let machines = play.cluster.machines.values_mut();
-    for replica in machines.filter_map(|it| it.replica.as_mut()) {
-        replica.set_batch_sizes(sizes);
+    for node in play.cluster.machines.keys().copied().collect::<Vec<_>>() {
+        play.cluster.resize(node, sizes);
     }
 }
 

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use hansa_consistency::effect::Effect;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId};
-use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::mutants::Rules;
+use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
 use crate::support::Play;
 
@@ -19,7 +17,7 @@ fn sent_by_member(play: &mut Play, event: Event) -> Vec<(NodeId, Envelope)> {
     let machine = play.cluster.machines.get_mut(&MEMBER).unwrap();
     let mut effects = Vec::new();
     let replica = machine.replica.as_mut().unwrap();
-    replica.step(now, event, &machine.disk, &mut effects);
+    replica.handle(now, event, &machine.disk, &mut effects);
     let sent = effects.into_iter().filter_map(|effect| match effect {
         Effect::Send { to, envelope } => Some((to, envelope)),
         _ => None,

@@ -6,7 +6,8 @@ mod scaling {
 
     use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
     use hansa_consistency::mutants::Rules;
-    use hansa_consistency::request::{Answer, Command, Level, Request};
+    use hansa_consistency::request::Level;
+    use hansa_consistency::unstable::{Answer, Command, Request};
 
     use crate::support::Play;
 
@@ -154,7 +155,8 @@ mod copying {
     use std::time::Duration;
 
     use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-    use hansa_consistency::request::{Command, Level, Request};
+    use hansa_consistency::request::Level;
+    use hansa_consistency::unstable::{Command, Request};
 
     use crate::support::Play;
     use crate::support::post::Inlet;

@@ -9,7 +9,8 @@ use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::limits::SIBLINGS_BYTES_MAX;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::ChangeLevel;
-use hansa_consistency::request::{Answer, Command, Found, Level, Request, Scan};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Answer, Command, Request, Scan};
 
 use crate::support::Play;
 
@@ -32,18 +33,18 @@ fn get(play: &mut Play, row: Row) -> Found {
 }
 
 fn assert_looks_empty(play: &mut Play, shard: ShardId) {
-    let scan = Command::Scan(Scan {
-        keyspace: shard.keyspace,
-        from: Bytes::copy_from_slice(&shard.prefix()),
-        to: Bytes::copy_from_slice(&shard.end().unwrap()),
-        limit: 10,
-    });
+    let scan = Command::Scan(Scan::ascending(
+        shard.keyspace,
+        Bytes::copy_from_slice(&shard.prefix()),
+        Bytes::copy_from_slice(&shard.end().unwrap()),
+        10,
+    ));
     let page = run(play, READER, scan, Level::Eventual);
     assert!(matches!(page, Answer::Page { rows, .. } if rows.is_empty()));
 
     let (machine, now) = (&play.cluster.machines[&READER], play.cluster.now_at(READER));
     let replica = machine.replica.as_ref().unwrap();
-    let resolved = replica.resolved(now, shard.keyspace, ChangeLevel::Eventual);
+    let resolved = replica.resolved_times(now, shard.keyspace, ChangeLevel::Eventual);
     let resolved = resolved.unwrap();
     let all = Filter {
         shards: vec![shard],

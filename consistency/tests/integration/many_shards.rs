@@ -55,8 +55,7 @@ fn interrupt_deletion(rules: Rules, steps: u64) -> (usize, usize) {
     let mut play = written_cluster(rules);
     let mut batches = BatchSizes::default();
     batches.shard_deletion_records = 1;
-    let leaver = play.cluster.machines.get_mut(&LEAVER).unwrap();
-    leaver.replica.as_mut().unwrap().set_batch_sizes(batches);
+    play.cluster.resize(LEAVER, batches);
     play.run("move a1 a1,b1,c1 homes=2");
     assert_eq!(play.run("until c1 moved"), "");
     assert_eq!(play.run("until c1 none"), "");

@@ -4,7 +4,8 @@
 //! ms from c.
 
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Level, Reason};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::Reason;
 
 use crate::support::Play;
 

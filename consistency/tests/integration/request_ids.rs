@@ -12,7 +12,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::DEDUP_SESSIONS_MAX;
-use hansa_consistency::message::{DetachedRequestIds, Message, RequestIdDecoder, RequestIdEncoder};
+use hansa_consistency::message::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _, Write};
 use hansa_consistency::record::RequestId;
@@ -20,9 +20,10 @@ use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::register::strong_value::Place;
 use hansa_consistency::register::{Action, Batch, Expect, Operation, StrongValue, Watermark};
-use hansa_consistency::request::{Answer, Command, Level, Reason, Refusal, Request};
+use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Message, Reason, Refusal, Request};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 
@@ -101,12 +102,12 @@ impl Links {
             let (encoder, decoder) =
                 link.or_insert_with(|| (RequestIdEncoder::new(8), RequestIdDecoder::default()));
             let mut message = envelope.message.clone();
-            let ids = DetachedRequestIds::take(&mut message);
+            let ids = DetachedRequestIds::detach(&mut message);
             bytes += value_bytes(&message);
             if let Some(ids) = ids {
                 let difference = encoder.encode(ids);
                 bytes += difference.len();
-                decoder.restore(&mut message, &difference).unwrap();
+                decoder.attach(&mut message, &difference).unwrap();
             }
             assert!(message == envelope.message, "{}", message.name());
         }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::layout;
-use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::Write;
-use hansa_consistency::request::{Refusal, Reply};
+use hansa_consistency::unstable::{BatchSequence, Envelope, Message, Refusal, Reply};
 use hansa_consistency::version::{Origin, Seq};
 use tokio::sync::oneshot;
 
@@ -55,11 +55,8 @@ pub(super) struct Group {
     writes: usize,
     /// The last of those writes to each key, from the handover until the store has applied them.
     pub(super) batch: Option<Arc<Vec<Write>>>,
-    /// The store sequence after its writes, if it has any.
-    pub(super) sequence: Option<u64>,
+    pub(super) sequence: BatchSequence,
     pub(super) outputs: Vec<Output>,
-    /// Whether any output must wait for the sequence file.
-    pub(super) votes: bool,
     /// The number of steps that added a write or an output.
     pub(super) events: usize,
     /// Bytes of the keys and values that its steps wrote.
@@ -75,9 +72,8 @@ impl Group {
             life,
             writes: 0,
             batch: None,
-            sequence: None,
+            sequence: BatchSequence::default(),
             outputs: Vec::new(),
-            votes: false,
             events: 0,
             bytes: 0,
             failed: None,
@@ -113,8 +109,8 @@ impl Group {
         self.writes += writes.len();
     }
 
-    pub(super) fn send(&mut self, to: NodeId, envelope: Envelope) {
-        self.votes |= envelope.message.is_vote();
+    pub(super) fn send(&mut self, to: NodeId, envelope: Envelope, rules: Rules) {
+        self.sequence.hold(&envelope.message, rules);
         self.outputs.push(Output::Send { to, envelope });
     }
 

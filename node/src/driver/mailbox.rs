@@ -14,11 +14,9 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::OpId;
-use hansa_consistency::message::Envelope;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Command, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Command, Envelope, Event, Refusal, Reply, Request};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::caller::{Caller, Shares};
@@ -45,16 +43,12 @@ pub(super) enum Mail {
         /// The capacity that it takes until the driver calls [`Mailbox::free_room`].
         room: u32,
     },
-    /// The scrub has found the record of this row damaged.
-    DamagedRow(hansa_consistency::key::Row),
     /// Any other event, which is passed to the core unchanged.
     Event(Event),
     /// A subscription to the tips of a keyspace.
     Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
     /// A group could not be made durable.
     Failed(Failure),
-    /// The replica is to reject forwarded requests from now on.
-    BeginShutdown,
     /// The sender is notified when the effects of all earlier events have been carried out.
     Flush(oneshot::Sender<()>),
     /// Stops the driver after all acknowledged writes are durable.
@@ -87,7 +81,7 @@ fn weight_of(command: &Command) -> usize {
             };
             expected + value.as_ref().map_or(0, Bytes::len)
         }
-        Command::Scan(scan) => scan.from.len() + scan.to.len(),
+        Command::Scan(scan) => scan.range.start().len() + scan.range.end().len(),
         Command::Replace(_, _, value) => value.as_ref().map_or(0, Bytes::len),
         Command::Merge(_, _, state) => state.size(),
         Command::Alter(_, alteration) => alteration.size(),
@@ -360,8 +354,8 @@ mod tests {
 
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
-    use hansa_consistency::message::Message;
     use hansa_consistency::request::Level;
+    use hansa_consistency::unstable::Message;
 
     use super::*;
 

@@ -21,17 +21,15 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use hansa_consistency::event::Event;
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::message::Envelope;
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::request::{Reason, Refusal};
+use hansa_consistency::unstable::{Envelope, Event, Reason, Refusal};
 
 use super::failure::{DiskTrouble, Failure};
 use super::group::{Group, Output, bytes_of};
 use super::mailbox::{Mail, Mailbox};
-use super::{GroupStats, Observer, Outbound};
+use super::{GroupStats, Observer, PeerSender};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SEQUENCE_SYNC_INTERVAL};
 use crate::lock::lock;
 use crate::mutant::{DiskMutant, DiskRules};
@@ -107,7 +105,7 @@ pub(super) struct PipelineShared {
     pub(super) store: Arc<dyn Store>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) progress: Arc<GroupProgress>,
-    pub(super) outbound: Arc<dyn Outbound>,
+    pub(super) outbound: Arc<dyn PeerSender>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) rules: DiskRules,
 }
@@ -399,8 +397,10 @@ impl Releaser {
         let failed_before = || self.shared.progress.failure_of(group.life);
         group.failed = group.failed.take().or_else(failed_before);
         if group.failed.is_none() {
-            self.newest = self.newest.max(group.sequence.unwrap_or(0));
-            if group.votes && !self.shared.rules.broken(DiskMutant::SequenceNotSynced) {
+            self.newest = self.newest.max(group.sequence.sequence().unwrap_or(0));
+            if group.sequence.needs_file()
+                && !self.shared.rules.broken(DiskMutant::SequenceNotSynced)
+            {
                 let written = self.write_sequence();
                 let shared = &self.shared;
                 group.failed = written.err().map(|cause| {

@@ -30,10 +30,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::OpId;
-use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::{BackgroundTask, Replica};
-use hansa_consistency::request::Request;
+use hansa_consistency::unstable::{Envelope, Message, Request};
 
 use self::cache::{Cache, CachedView};
 use self::order::{Lane, Source};
@@ -520,11 +519,11 @@ fn predict(
     let mut plan = cache.plan(pending, ticket, meter.is_slow(), is_first);
     let at = now();
     match work {
-        Work::Request { request, .. } => replica.prefetch_request(at, request, &mut plan),
+        Work::Request { request, .. } => replica.predict_request(at, request, &mut plan),
         Work::Message { envelope, .. } => {
-            replica.prefetch_message(at, &envelope.message, &mut plan);
+            replica.predict_message(at, &envelope.message, &mut plan);
         }
-        Work::Task(task) => replica.prefetch_task(at, task, &mut plan),
+        Work::Task(task) => replica.predict_task(at, task, &mut plan),
     }
     plan.missing
 }

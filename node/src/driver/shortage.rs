@@ -10,8 +10,7 @@
 //! keyspaces in the second row too.
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::message::Message;
-use hansa_consistency::request::{Command, Reason, Refusal};
+use hansa_consistency::unstable::{Command, Message, Reason, Refusal};
 
 /// The free disk space and the reserve in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
 pub(super) type Shortage = (u64, u64);
@@ -39,6 +38,7 @@ pub(super) fn brings_data(message: &Message) -> bool {
         | Message::Snapshot(_)
         | Message::Repair(_)
         | Message::Transfer(_)
+        | Message::History(_)
         | Message::Accept { .. }
         | Message::Delegate(_)
         | Message::Delegated(_)

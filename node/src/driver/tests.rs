@@ -13,8 +13,9 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, Order, RegionId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::replica::Retention;
-use hansa_consistency::request::{Answer, Command, Found, Level};
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::{Answer, Command};
 use tempfile::TempDir;
 
 use self::prefetch::{Access, Gate};
@@ -212,7 +213,7 @@ impl Store for TestStore {
 #[derive(Default)]
 struct SentMessages(watch::Sender<Vec<Envelope>>);
 
-impl Outbound for SentMessages {
+impl PeerSender for SentMessages {
     fn send(&self, _to: NodeId, envelope: Envelope) {
         self.0.send_modify(|sent| sent.push(envelope));
     }
@@ -331,7 +332,7 @@ impl Fixture {
         let nothing = Pending::default();
         let overlay = Overlay::new(&*self.store, &nothing);
         let replica = Replica::open(self.config.clone(), opened, 1, now(), &overlay).unwrap();
-        let parts = Parts {
+        let parts = DriverParts {
             replica,
             config: self.config.clone(),
             opened,
@@ -355,12 +356,12 @@ fn request(command: Command, level: Level) -> Request {
 
 async fn put(driver: &DriverHandle, key: &str, level: Level) -> Result<Reply, Refusal> {
     let command = Command::Put(row(key), Bytes::copy_from_slice(key.as_bytes()));
-    driver.request(request(command, level)).await
+    driver.submit(request(command, level)).await
 }
 
 async fn get(driver: &DriverHandle, key: &str, level: Level) -> Result<Option<Bytes>, Refusal> {
     let reply = driver
-        .request(request(Command::Get(row(key)), level))
+        .submit(request(Command::Get(row(key)), level))
         .await?;
     match reply.answer {
         Answer::Read {
@@ -716,7 +717,12 @@ async fn the_digest_of_a_shard_changes_with_its_rows_only() {
         let mut all = Vec::new();
         for index in 0..SHARDS {
             let keyspace = KeyspaceId(0);
-            all.push(handle.digest(ShardId { keyspace, index }).await.unwrap());
+            all.push(
+                handle
+                    .shard_digest(ShardId { keyspace, index })
+                    .await
+                    .unwrap(),
+            );
         }
         digests.push(all);
     }
@@ -734,7 +740,7 @@ async fn a_view_shows_only_durable_writes() {
     let mut write = Box::pin(put(&handle, "pending", Level::Eventual));
     assert!(is_waiting(&mut write).await);
     // The write is applied to the store, but not yet synced.
-    let mut view = Box::pin(handle.view());
+    let mut view = Box::pin(handle.durable_view());
     assert!(is_waiting(&mut view).await, "shows what is not durable");
     fixture.store.set(Disk::Works);
     let shown = view.await.unwrap();

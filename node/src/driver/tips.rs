@@ -17,8 +17,8 @@ use hansa_consistency::clock::Now;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::port::Reader;
 use hansa_consistency::replica::{ChangeLevel, Replica, Resolved};
-use hansa_consistency::request::Refusal;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::Refusal;
 use tokio::sync::watch;
 
 use super::wanted::CancellableReader;
@@ -168,7 +168,7 @@ impl Listeners {
             if !is_idle && (level == ChangeLevel::Stable || !may_have_moved) {
                 return None;
             }
-            let resolved = replica.resolved(now, keyspace, level);
+            let resolved = replica.resolved_times(now, keyspace, level);
             if !is_idle
                 && !resolved
                     .as_ref()

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::effect::{Effect, Note};
-use hansa_consistency::event::Event;
+use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::layout;
-use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::{BackgroundTask, Config, Opened, Replica, Status};
-use hansa_consistency::request::{Applied, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::unstable::{
+    DiskProgress, EarlyRelease, Effect, Envelope, Event, Reason, Refusal, Reply, Request,
+};
 use tokio::sync::{oneshot, watch};
 
-use super::claim::{Claim, claim};
 use super::failure::{DiskTrouble, Failure, OpenRequest};
 use super::group::{Group, Output, carries_writes};
 use super::mailbox::{Mail, ReplySender};
@@ -50,16 +50,6 @@ pub(super) struct ReplicaOrigin {
     pub(super) config: Config,
     pub(super) opened: Opened,
     pub(super) next_start: NextStart,
-}
-
-/// The input of one step.
-#[allow(
-    clippy::large_enum_variant,
-    reason = "an input is consumed immediately"
-)]
-enum Input {
-    Event(Event),
-    Task(BackgroundTask),
 }
 
 /// The state of the driver thread.
@@ -113,14 +103,13 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(
-        mut origin: ReplicaOrigin,
+        origin: ReplicaOrigin,
         shared: PipelineShared,
         pipeline: Pipeline,
         prefetch: Prefetch,
         status: watch::Sender<Arc<Status>>,
         condition: watch::Sender<Condition>,
     ) -> Turns {
-        origin.replica.defer_bookkeeping();
         Turns {
             replica: Some(origin.replica),
             config: origin.config,
@@ -233,16 +222,6 @@ impl Turns {
             Mail::Event(event) => self.on_event(event),
             Mail::Listen(source, to) => self.listeners.add(source, to),
             Mail::Failed(failure) => self.on_failed(failure),
-            Mail::DamagedRow(row) => {
-                if let Some(replica) = &mut self.replica {
-                    replica.report_damaged_row(row);
-                }
-            }
-            Mail::BeginShutdown => {
-                if let Some(replica) = &mut self.replica {
-                    replica.begin_shutdown();
-                }
-            }
             Mail::Flush(done) => self.flushes.push_back((self.prefetch.barrier(), done)),
             Mail::Stop => self.stopping = true,
         }
@@ -282,8 +261,7 @@ impl Turns {
                     self.step_unless_failed(Event::Received(envelope));
                 }
             }
-            Work::Task(task) if self.failure.is_none() => self.step_with(Input::Task(task)),
-            Work::Task(_) => {}
+            Work::Task(task) => self.step_unless_failed(Event::Task(task)),
         }
     }
 
@@ -383,13 +361,9 @@ impl Turns {
         }
     }
 
+    /// Runs one step and handles its effects.
     fn step(&mut self, event: Event) {
         self.listeners.may_have_moved |= matches!(event, Event::Received(_));
-        self.step_with(Input::Event(event));
-    }
-
-    /// Runs one step and handles its effects.
-    fn step_with(&mut self, input: Input) {
         let Some(replica) = &mut self.replica else {
             return;
         };
@@ -397,11 +371,7 @@ impl Turns {
         let (touched, unread) = {
             let view = self.prefetch.view(&*self.shared.store);
             let overlay = Overlay::new(&view, &self.pending);
-            let (effects, tasks) = (&mut self.effects, &mut self.tasks);
-            match input {
-                Input::Event(event) => replica.step_foreground(at, event, &overlay, effects, tasks),
-                Input::Task(task) => replica.run_task(at, task, &overlay, effects, tasks),
-            }
+            replica.handle(at, event, &overlay, &mut self.effects);
             (overlay.touched_pending().is_some(), overlay.take_failure())
         };
         self.stepped_at = at.monotonic;
@@ -416,23 +386,21 @@ impl Turns {
     /// Executes each effect of one step immediately, or adds it to the open group.
     fn carry_out(&mut self, touched: bool) {
         let mut effects = std::mem::take(&mut self.effects);
-        let wrote = effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Persist(_)));
-        let free = !wrote && !touched;
-        self.listeners.may_have_moved |= wrote;
+        let rules = self.config.rules;
+        let early = EarlyRelease::of_step(&effects, touched, rules);
         let held = self.open.held();
         for effect in effects.drain(..) {
             match effect {
-                Effect::Persist(writes) => self.write(writes),
-                Effect::StoreSequence { sequence, counted } => {
-                    self.open.sequence = Some(sequence);
-                    self.open.votes |= counted;
+                Effect::Persist(writes) => {
+                    self.listeners.may_have_moved = true;
+                    self.write(writes);
                 }
-                Effect::Send { to, envelope } => self.send(free, to, envelope),
+                Effect::StoreSequence { sequence, counted } => {
+                    self.open.sequence.advance(sequence, counted, rules);
+                }
+                Effect::Send { to, envelope } => self.send(early, to, envelope),
                 Effect::Reply { id, result, waits } => {
-                    let at_once = (!waits && !touched)
-                        || (free && self.nothing_in_flight())
+                    let at_once = early.allows_reply(waits, self)
                         || self.shared.rules.broken(DiskMutant::RepliedBeforeSync);
                     self.reply(at_once, id, result);
                 }
@@ -448,6 +416,7 @@ impl Turns {
                     }
                 }
                 Effect::Wake(at) => self.wake = Some(at),
+                Effect::Task(task) => self.tasks.push(task),
                 Effect::Note(note) => self.note(note),
             }
         }
@@ -461,32 +430,18 @@ impl Turns {
         self.pending.add(self.open.number, writes);
     }
 
-    fn send(&mut self, free: bool, to: NodeId, envelope: Envelope) {
-        let progress = &self.shared.progress;
-        // A relayed message does not depend on this node's pending writes.
-        let free = free || matches!(envelope.message, Message::Relayed(_));
-        let at_once = free
-            && match claim(&envelope.message) {
-                Claim::Nothing => true,
-                Claim::Clock => !self.pending.holds(Family::Meta, layout::CLOCK),
-                Claim::Stored => {
-                    self.nothing_in_flight() || self.shared.rules.broken(DiskMutant::ClaimsIgnored)
-                }
-                Claim::Vote => {
-                    let in_file = progress.sequence.load(Ordering::Acquire);
-                    self.nothing_in_flight() && in_file >= envelope.store_sequence
-                }
-            };
-        // The sequence file is never ahead of the synced store.
-        let at_once =
-            at_once || envelope.may_leave_early(progress.sequence.load(Ordering::Acquire));
+    fn send(&mut self, early: EarlyRelease, to: NodeId, envelope: Envelope) {
+        let at_once = early.allows_message(&envelope, self);
         if !at_once && !self.shared.rules.broken(DiskMutant::SentBeforeSync) {
-            self.open.send(to, envelope);
+            self.open.send(to, envelope, self.config.rules);
         } else if to == self.shared.node {
             self.to_self.push_back(envelope);
         } else {
             if carries_writes(&envelope.message) {
-                progress.leaked.store(self.open.number, Ordering::Release);
+                self.shared
+                    .progress
+                    .leaked
+                    .store(self.open.number, Ordering::Release);
             }
             self.shared.outbound.send(to, envelope);
         }
@@ -507,11 +462,6 @@ impl Turns {
         if matches!(note, Note::VotesAgain | Note::DataLost | Note::Configured) {
             self.publish_at = Duration::ZERO;
         }
-    }
-
-    /// Whether the writes of all steps so far are durable, and their messages and replies have been sent.
-    fn nothing_in_flight(&self) -> bool {
-        self.open.is_empty() && self.shared.progress.has_completed_before(&self.open)
     }
 
     /// Whether the pipeline takes the open group now: when the disk is idle, and a full group also during the previous sync. If not,
@@ -560,9 +510,11 @@ impl Turns {
     /// Completes the open group with the replica's bookkeeping, and opens the next group. Every group that goes to the pipeline must
     /// come from here, because a batch without its bookkeeping corrupts the store.
     fn close_group(&mut self) -> Group {
-        if let Some(bookkeeping) = self.replica.as_mut().map(Replica::take_bookkeeping) {
-            self.write(bookkeeping);
+        if let Some(replica) = &mut self.replica {
+            let store = Overlay::new(&*self.shared.store, &self.pending);
+            replica.handle(now(), Event::EndBatch, &store, &mut self.effects);
         }
+        self.carry_out(false);
         self.open.batch = self.pending.share(self.open.number);
         let next = self.open.successor();
         std::mem::replace(&mut self.open, next)
@@ -647,6 +599,22 @@ impl Turns {
         self.pipeline.finish();
         // The driver counts as ended when its status channels close. The pool must have released the store by then.
         drop(self.prefetch);
+    }
+}
+
+impl DiskProgress for Turns {
+    fn is_idle(&self) -> bool {
+        (self.open.is_empty() && self.shared.progress.has_completed_before(&self.open))
+            || self.shared.rules.broken(DiskMutant::ClaimsIgnored)
+    }
+
+    fn is_clock_pending(&self) -> bool {
+        self.pending.holds(Family::Meta, layout::CLOCK)
+    }
+
+    fn synced_sequence(&self) -> u64 {
+        // The sequence file is never ahead of the synced store.
+        self.shared.progress.sequence.load(Ordering::Acquire)
     }
 }
 
@@ -784,7 +752,7 @@ impl Turns {
         let context = request.context.clone();
         let overlay = Overlay::new(&*self.shared.store, &self.pending);
         let event = Event::Request { id, request };
-        replica.step(now(), event, &overlay, &mut self.effects);
+        replica.handle(now(), event, &overlay, &mut self.effects);
         let unread = overlay.take_failure().is_some();
         let mut outcome = None;
         for effect in self.effects.drain(..) {
@@ -872,7 +840,7 @@ impl Turns {
             }
         }
         match self.reopen() {
-            Ok(replica) => self.replica.insert(replica).defer_bookkeeping(),
+            Ok(replica) => self.replica = Some(replica),
             // The next probe retries this.
             Err(true) => return,
             Err(false) => return self.give_up("cannot reopen the store"),

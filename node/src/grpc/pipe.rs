@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable, ready};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1::pipe_reply::Body;
 use hansa_proto::v1::pipe_request::Body as Ask;
 use hansa_proto::{UNANSWERED_TRAILER, v1};
@@ -202,7 +202,7 @@ impl<S> Replies<S> {
                 "this Pipe already has the maximum of {PIPE_WAITING_MAX} requests that wait for \
                  changes; retry later or open another Pipe"
             );
-            let error = self.edge.error(Failure::refused(Reason::Overloaded, why));
+            let error = self.edge.error(Failure::rejected(Reason::Overloaded, why));
             let body = Some(Body::Error(error));
             Box::pin(ready(v1::PipeReply { id, body }))
         } else {

@@ -20,7 +20,7 @@ use std::sync::atomic::AtomicBool;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Envelope;
+use hansa_consistency::unstable::Envelope;
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::get_reply::Content;
@@ -37,7 +37,7 @@ use tonic_types::StatusExt as _;
 use super::*;
 use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
-use crate::driver::{Driver, Outbound, Parts, start};
+use crate::driver::{Driver, DriverParts, PeerSender, spawn};
 use crate::greeting::{Formats, Greeting};
 use crate::metrics::Metrics;
 use crate::open::{Plan, open};
@@ -78,7 +78,7 @@ pub(crate) fn anybody() -> Credentials {
 
 struct Nobody;
 
-impl Outbound for Nobody {
+impl PeerSender for Nobody {
     fn send(&self, _: NodeId, _: Envelope) {}
 }
 
@@ -150,7 +150,7 @@ async fn run_traced(topology: &str, traces: impl FnOnce(&Names) -> Traces) -> Ru
     let formats = Formats::new(kept, 2, None);
     let greeting = Greeting::new(&names, node, opened.opened, formats);
     let mut starts = opened.opened.start;
-    let driver = start(Parts {
+    let driver = spawn(DriverParts {
         replica: opened.replica,
         config: opened.config,
         opened: opened.opened,

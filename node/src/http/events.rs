@@ -15,7 +15,7 @@ use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{self, StreamExt as _};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
@@ -99,7 +99,7 @@ pub(super) fn are_accepted(headers: &HeaderMap) -> bool {
 /// Whether the same request will fail again until the client or an operator changes something.
 fn is_permanent(failure: &Failure) -> bool {
     // A cursor from a node whose clock is ahead becomes valid with time.
-    !matches!(failure.http_status(), 429 | 500..) && !failure.is(Reason::ClockOutOfBounds)
+    !matches!(failure.http_status(), 429 | 500..) && !failure.has_reason(Reason::ClockOutOfBounds)
 }
 
 /// Rejects a stream before its first event.

@@ -12,7 +12,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
@@ -212,7 +212,7 @@ impl Gateway {
     /// Counts a request that arrived on a connection which is reserved for probes, and returns its error.
     pub(super) fn too_many_connections(&self) -> Failure {
         self.edge.metrics.connection_refused("metrics");
-        Failure::refused(
+        Failure::rejected(
             Reason::Overloaded,
             "this node has reached its limit of HTTP connections; retry later or use another node",
         )

@@ -4,14 +4,13 @@ use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::{Encode as _, FORMAT};
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::effect::Effect;
-use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{KeyspaceId, OpId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Command, Effect, Event, Request};
 use tempfile::TempDir;
 
 mod large;
@@ -147,7 +146,9 @@ fn write(node: &mut Node) {
     let id = OpId(1);
     let event = Event::Request { id, request };
     let reader = Overlay::new(&*node.store, &nothing);
-    node.replica.step(now, event, &reader, &mut effects);
+    for event in [event, Event::EndBatch] {
+        node.replica.handle(now, event, &reader, &mut effects);
+    }
     for effect in effects {
         match effect {
             Effect::Persist(writes) => node.store.apply(&writes).unwrap(),

@@ -33,7 +33,7 @@ use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::settings::{Names, Protections};
-use crate::wire::envelope_from_wire;
+use crate::wire::decode_envelope;
 
 /// Why a peer's handshake was rejected. The error is reported on both nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -370,14 +370,14 @@ impl Inbound {
     ) -> Result<(), Status> {
         let bytes = envelope.encoded_len() + difference.as_ref().map_or(0, Bytes::len);
         let mut envelope =
-            envelope_from_wire(envelope).map_err(|error| garbled_peer(error.to_string()))?;
+            decode_envelope(envelope).map_err(|error| garbled_peer(error.to_string()))?;
         if envelope.from != self.peer {
             return Err(garbled_peer(
                 "the message's sender is not the node that opened this connection",
             ));
         }
         if let Some(difference) = difference {
-            let restored = self.request_ids.restore(&mut envelope.message, &difference);
+            let restored = self.request_ids.attach(&mut envelope.message, &difference);
             restored.map_err(|error| garbled_peer(error.to_string()))?;
         }
         self.traffic.count(envelope.message.name(), bytes);
@@ -387,7 +387,7 @@ impl Inbound {
             .pass(self.peer, &envelope.message)
             .is_some()
         {
-            self.edge.driver.received(envelope, bytes).await;
+            self.edge.driver.deliver(envelope, bytes).await;
         }
         Ok(())
     }

@@ -31,8 +31,8 @@ use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::replica::{self, Obstacle, Standing};
-use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -327,8 +327,8 @@ impl Edge {
         let cluster = self.names().cluster();
         let (mut sum, mut shards) = (0u128, Vec::new());
         for shard in self.held_shards(id) {
-            let digest = self.driver.digest(shard).await;
-            let digest = digest.map_err(|refusal| Failure::of(cluster, refusal))?;
+            let digest = self.driver.shard_digest(shard).await;
+            let digest = digest.map_err(|refusal| Failure::from_refusal(cluster, refusal))?;
             sum = sum.wrapping_add(digest);
             if with_shards {
                 shards.push(v1::ShardDigest {
@@ -361,7 +361,7 @@ impl Edge {
                            keyspace, allow more time, or retry when no other digest is being \
                            computed";
             let refusal = Refusal::not_applied(Reason::DeadlineExceeded, message);
-            Err(Failure::of(self.names().cluster(), refusal))
+            Err(Failure::from_refusal(self.names().cluster(), refusal))
         })
     }
 

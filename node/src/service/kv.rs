@@ -32,7 +32,8 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::Expect;
 use hansa_consistency::register::fence::fence_of;
-use hansa_consistency::request::{self, Answer, Applied, Command, Found, Level};
+use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::unstable::{self, Answer, Command};
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
 use hansa_proto::v1::update_request::Change;
@@ -91,7 +92,7 @@ impl Edge {
     }
 
     /// The header of a reply that reached this level.
-    fn header_at(&self, level: v1::Level, reply: &request::Reply) -> v1::ReplyHeader {
+    fn header_at(&self, level: v1::Level, reply: &unstable::Reply) -> v1::ReplyHeader {
         let (context, hlc) = (&reply.context, reply.hlc);
         wire::header(
             &self.names(),

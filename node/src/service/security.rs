@@ -29,7 +29,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 
 use self::heard::PeerReports;
@@ -125,9 +125,9 @@ impl Edge {
         let names = &self.names();
         let view = self
             .driver
-            .view()
+            .durable_view()
             .await
-            .map_err(|it| Failure::of(names.cluster(), it))?;
+            .map_err(|it| Failure::from_refusal(names.cluster(), it))?;
         let keyspaces = self
             .blocking(move |edge| edge.border().whereabouts(&*view))
             .await?;
@@ -141,7 +141,7 @@ impl Edge {
             since: at.saturating_sub(self.started.elapsed().as_secs()),
             challenge: format!("{challenge:016x}"),
             keyspaces: keyspaces
-                .map_err(|it| Failure::refused(Reason::StoreFailed, it.to_string()))?,
+                .map_err(|it| Failure::rejected(Reason::StoreFailed, it.to_string()))?,
         };
         let statement =
             serde_json::to_string(&statement).map_err(|it| Failure::internal(it.to_string()))?;

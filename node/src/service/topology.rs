@@ -34,7 +34,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::sync::watch;
 
@@ -225,7 +225,7 @@ fn requested_topology(
              current topology before you try again",
             names.epoch()
         );
-        return Err(Failure::refused(Reason::ConditionFailed, message).at("if_epoch"));
+        return Err(Failure::rejected(Reason::ConditionFailed, message).at("if_epoch"));
     }
     let file = match (request.file.is_empty(), request.back) {
         (true, false) => names.decided().clone(),

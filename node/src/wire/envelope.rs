@@ -7,11 +7,12 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Envelope, Message, Place, Prefix, Receiver, Run, Statement, Vote,
+    Append, Delegate, Delegated, Place, Prefix, Receiver, Run, Statement, Vote,
 };
 use hansa_consistency::register::batch::Batches;
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
+use hansa_consistency::unstable::{Envelope, Message};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;
@@ -46,7 +47,7 @@ pub(super) fn row(bytes: Bytes) -> Read<Row> {
 }
 
 /// Encodes a message for a link.
-pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
+pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
     let mut message = body_to(envelope.message);
     if let Some(Body::Heartbeat(heartbeat)) = &mut message {
         heartbeat.configuration = envelope.configuration;
@@ -68,7 +69,7 @@ pub fn envelope_to_wire(envelope: Envelope) -> v1::Envelope {
 ///
 /// # Errors
 /// [`WireError`] if a field is missing or malformed.
-pub fn envelope_from_wire(envelope: v1::Envelope) -> Result<Envelope, WireError> {
+pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireError> {
     let configuration = match &envelope.message {
         Some(Body::Heartbeat(heartbeat)) => envelope.configuration.max(heartbeat.configuration),
         _ => envelope.configuration,
@@ -142,6 +143,9 @@ fn body_to(message: Message) -> Option<Body> {
         Message::Transfer(word) => Body::Transfer(v1::PeerTransfer {
             word: word.to_record(),
         }),
+        Message::History(history) => Body::Transfer(v1::PeerTransfer {
+            word: history.to_transfer().to_record(),
+        }),
         Message::Seal(word) => Body::Seal(v1::PeerSeal {
             word: word.to_record(),
         }),
@@ -158,7 +162,7 @@ fn body_to(message: Message) -> Option<Body> {
             answer: answer.to_record(),
         }),
         Message::Relayed(envelope) => Body::Relayed(Box::new(v1::PeerRelayed {
-            envelope: Some(Box::new(envelope_to_wire(*envelope))),
+            envelope: Some(Box::new(encode_envelope(*envelope))),
         })),
         Message::StartAsk => Body::StartAsk(v1::PeerStartAsk {}),
         Message::StartAnswer {
@@ -365,7 +369,10 @@ fn body_from(body: Body) -> Read<Message> {
             row: row(body.row)?,
             amount: body.amount,
         },
-        Body::Transfer(body) => Message::Transfer(stored(&body.word, "word")?),
+        Body::Transfer(body) => need(
+            Message::from_transfer(stored(&body.word, "word")?).ok(),
+            "history",
+        )?,
         Body::Seal(body) => Message::Seal(stored(&body.word, "word")?),
         Body::Chain(body) => Message::Chain(stored(&body.word, "word")?),
         Body::Roster(body) => Message::Roster(stored(&body.decree, "decree")?),
@@ -373,7 +380,7 @@ fn body_from(body: Body) -> Read<Message> {
         Body::Collected(body) => Message::Collected(stored(&body.answer, "answer")?),
         Body::Relayed(body) => {
             let envelope = need(body.envelope, "envelope")?;
-            Message::Relayed(Box::new(envelope_from_wire(*envelope)?))
+            Message::Relayed(Box::new(decode_envelope(*envelope)?))
         }
         Body::StartAsk(_) => Message::StartAsk,
         Body::StartAnswer(body) => Message::StartAnswer {

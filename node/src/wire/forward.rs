@@ -10,10 +10,8 @@ use hansa_consistency::codec::Encode;
 use hansa_consistency::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, RegionId};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{
-    Answer, Applied, Command, Found, Level, Path, Reason, Receipt, Refusal, Reply, Request, Scan,
-    ScannedRow,
-};
+use hansa_consistency::request::{Applied, Found, Level, Path, Receipt, ScannedRow};
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::forwarded_compare_and_set::Expect as WireExpect;
 use hansa_proto::v1::forwarded_found::Found as WireFound;
@@ -120,7 +118,7 @@ fn command_to(command: Command) -> WireCommand {
             state: state.to_record(),
         }),
         Command::Scan(scan) => {
-            let range = scan.range();
+            let range = &scan.range;
             let forwarded = v1::ForwardedScan {
                 keyspace: u32::from(scan.keyspace.0),
                 from: range.start().clone(),
@@ -128,7 +126,7 @@ fn command_to(command: Command) -> WireCommand {
                 limit: scan.limit as u32,
             };
             // A separate command, because an older node would ignore a new field and return the wrong rows.
-            match scan.order().is_descending() {
+            match scan.order.is_descending() {
                 true => WireCommand::DescendingScan(forwarded),
                 false => WireCommand::Scan(forwarded),
             }
@@ -216,19 +214,16 @@ pub(super) fn result_from(result: WireResult) -> Read<Result<Reply, Refusal>> {
             hlc: Hlc(reply.hlc),
             receipt: receipt_from(need(reply.receipt, "receipt")?)?,
         }),
-        WireResult::Refusal(refusal) => {
-            let named = |reason: &Reason| reason.name() == refusal.reason;
-            Err(Refusal {
-                reason: need(Reason::ALL.into_iter().find(named), "reason")?,
-                applied: match refusal.maybe_applied {
-                    true => Applied::Maybe,
-                    false => Applied::No,
-                },
-                message: refusal.message,
-                etag: refusal.etag,
-                context: stored(&refusal.context, "context")?,
-            })
-        }
+        WireResult::Refusal(refusal) => Err(Refusal {
+            reason: need(Reason::decode(&refusal.reason, &refusal.message), "reason")?,
+            applied: match refusal.maybe_applied {
+                true => Applied::Maybe,
+                false => Applied::No,
+            },
+            message: refusal.message,
+            etag: refusal.etag,
+            context: stored(&refusal.context, "context")?,
+        }),
     })
 }
 

@@ -10,23 +10,22 @@ use std::sync::Arc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Chain;
 use hansa_consistency::eviction::{Eviction, Renewed};
-use hansa_consistency::key::{ClusterId, RegionId, ShardId};
+use hansa_consistency::key::{ClusterId, KeyRange, Order, RegionId, ShardId};
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
-    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot,
-    Statement, Transfer, Vote, Votes, secret,
+    Append, Delegate, Delegated, Echo, End, Fetch, Handover, HandoverRest, Heartbeat, Need, Place,
+    Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot, Statement, Transfer, Vote,
+    Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
     Action, Alteration, Batch, Combined, Executed, Expect, Operation, Outcome, Promise, Promises,
     ReadAnswer, StrongValue, Watermark,
 };
-use hansa_consistency::request::{
-    Answer, Applied, Found, Reason, Refusal, Reply, Scan, ScannedRow,
-};
+use hansa_consistency::request::{Applied, Found, ScannedRow};
 use hansa_consistency::roster::{Acceptor, Decree, Roster, Tail};
 use hansa_consistency::sketch::Symbols;
 use hansa_consistency::tombstone::{Collect, Collected, Finding, Step, Tombstone};
+use hansa_consistency::unstable::{Answer, Envelope, Message, Reason, Refusal, Reply, Scan};
 use hansa_consistency::value::{Counter, Seen, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 use prost::Message as _;
@@ -164,19 +163,19 @@ fn commands() -> Vec<Command> {
         Command::Replace(a_row(), Seen::default(), None),
         Command::Replace(a_row(), Seen::default(), Some(bytes.clone())),
         Command::Merge(a_row(), ClusterId(5), State::Counter(Counter::default())),
-        Command::Scan(Scan {
-            keyspace: KeyspaceId(3),
-            from: bytes.clone(),
-            to: Bytes::from_static(b"\xff\xff\xff"),
-            limit: 1000,
-        }),
+        Command::Scan(Scan::ascending(
+            KeyspaceId(3),
+            bytes.clone(),
+            Bytes::from_static(b"\xff\xff\xff"),
+            1000,
+        )),
         // A descending scan.
-        Command::Scan(Scan {
-            keyspace: KeyspaceId(3),
-            from: Bytes::from_static(b"\xff\xff\xff"),
-            to: bytes,
-            limit: 1,
-        }),
+        Command::Scan(Scan::new(
+            KeyspaceId(3),
+            &KeyRange::new(bytes, Bytes::from_static(b"\xff\xff\xff")),
+            Order::Descending,
+            1,
+        )),
     ]
 }
 
@@ -280,10 +279,33 @@ fn number(message: &Message) -> usize {
         Message::Chain(_) => 34,
         Message::Transfer(_) => 35,
         Message::Seal(_) => 36,
+        Message::History(_) => 37,
     }
 }
 
-const KINDS: usize = 37;
+const KINDS: usize = 38;
+
+/// A request for a shard's history, decoded from the form in which version 0.2.0 sends it.
+fn history_request() -> Message {
+    let mut request = hansa_consistency::codec::Encoder::record();
+    request.number(3);
+    request.put(&Hlc(5));
+    request.list(
+        [Prefix {
+            origin: origin(),
+            seq: 2,
+        }]
+        .into_iter(),
+    );
+    let fetch = Fetch {
+        shard: shard(),
+        round: 0,
+        need: Need::Rows,
+        votes: Votes::None,
+        after: request.finish(),
+    };
+    Message::from_transfer(Transfer::Fetch(fetch)).unwrap()
+}
 
 fn seal() -> Message {
     let run = Run {
@@ -413,6 +435,7 @@ fn log_messages() -> Vec<Message> {
         },
         Message::Chain(Chain::Accepted { ballot: ballot(2) }),
         seal(),
+        history_request(),
         Message::Transfer(Transfer::Fetch(Fetch {
             shard: ShardId {
                 keyspace: KeyspaceId(1),
@@ -779,9 +802,9 @@ fn every_kind_of_message_round_trips() {
     for message in messages() {
         numbers.insert(number(&message));
         let sent = envelope(message);
-        let bytes = Bytes::from(envelope_to_wire(sent.clone()).encode_to_vec());
+        let bytes = Bytes::from(encode_envelope(sent.clone()).encode_to_vec());
         let wire = v1::Envelope::decode(bytes).unwrap();
-        assert_eq!(envelope_from_wire(wire), Ok(sent));
+        assert_eq!(decode_envelope(wire), Ok(sent));
     }
     assert_eq!(numbers, (0..KINDS).collect());
 }
@@ -790,18 +813,18 @@ fn every_kind_of_message_round_trips() {
 fn random_variations_of_every_message_round_trip() {
     let (mut random, mut checked) = (StdRng::seed_from_u64(1), 0_u32);
     for message in messages() {
-        let original = envelope_to_wire(envelope(message)).encode_to_vec();
+        let original = encode_envelope(envelope(message)).encode_to_vec();
         for _ in 0..64 {
             let mut varied = original.clone();
             let at: usize = random.random_range(0..varied.len());
             varied[at] ^= random.random_range(1..0x80_u8);
             let wire = v1::Envelope::decode(Bytes::from(varied)).ok();
-            let Some(sent) = wire.and_then(|it| envelope_from_wire(it).ok()) else {
+            let Some(sent) = wire.and_then(|it| decode_envelope(it).ok()) else {
                 continue;
             };
-            let bytes = Bytes::from(envelope_to_wire(sent.clone()).encode_to_vec());
+            let bytes = Bytes::from(encode_envelope(sent.clone()).encode_to_vec());
             let wire = v1::Envelope::decode(bytes).unwrap();
-            assert_eq!(envelope_from_wire(wire), Ok(sent));
+            assert_eq!(decode_envelope(wire), Ok(sent));
             checked += 1;
         }
     }
@@ -812,7 +835,7 @@ fn random_variations_of_every_message_round_trip() {
 fn decoding_a_damaged_message_never_panics() {
     let (mut refused, mut read) = (0, 0);
     for message in messages() {
-        let bytes = envelope_to_wire(envelope(message)).encode_to_vec();
+        let bytes = encode_envelope(envelope(message)).encode_to_vec();
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x11;
@@ -821,7 +844,7 @@ fn decoding_a_damaged_message_never_panics() {
                 .into_iter()
                 .flatten()
             {
-                match envelope_from_wire(wire) {
+                match decode_envelope(wire) {
                     Ok(_) => read += 1,
                     Err(_) => refused += 1,
                 }
@@ -836,19 +859,19 @@ fn decoding_a_damaged_message_never_panics() {
 
 #[test]
 fn required_fields_are_named() {
-    let mut wire = envelope_to_wire(envelope(Message::StartAsk));
+    let mut wire = encode_envelope(envelope(Message::StartAsk));
     wire.message = None;
-    let error = envelope_from_wire(wire).unwrap_err();
+    let error = decode_envelope(wire).unwrap_err();
     assert_eq!(
         error.to_string(),
         "invalid peer message: missing or malformed message"
     );
     let prepare = v1::envelope::Message::Prepare(v1::PeerPrepare::default());
-    let mut wire = envelope_to_wire(envelope(Message::StartAsk));
+    let mut wire = encode_envelope(envelope(Message::StartAsk));
     wire.message = Some(prepare);
-    assert_eq!(envelope_from_wire(wire.clone()).unwrap_err().what, "vote");
+    assert_eq!(decode_envelope(wire.clone()).unwrap_err().what, "vote");
     wire.from = 70_000;
-    assert_eq!(envelope_from_wire(wire).unwrap_err().what, "node");
+    assert_eq!(decode_envelope(wire).unwrap_err().what, "node");
 }
 
 fn names() -> Names {
@@ -1106,8 +1129,8 @@ fn decoded_requests_and_entries_do_not_keep_the_receive_buffer_alive() {
         more: false,
     };
     for message in [forward(put), entries] {
-        let buffer = Bytes::from(envelope_to_wire(envelope(message)).encode_to_vec());
-        let decoded = envelope_from_wire(v1::Envelope::decode(buffer.clone()).unwrap()).unwrap();
+        let buffer = Bytes::from(encode_envelope(envelope(message)).encode_to_vec());
+        let decoded = decode_envelope(v1::Envelope::decode(buffer.clone()).unwrap()).unwrap();
         assert!(buffer.is_unique(), "{decoded:?}");
     }
     let buffer = Bytes::from(vec![7; 100]);

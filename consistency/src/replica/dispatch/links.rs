@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::NodeId;
-use crate::message::{Envelope, Heartbeat, Message};
+use crate::message::Heartbeat;
 use crate::mutants::Mutant;
+use crate::unstable::{Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::step::Turn;

@@ -6,8 +6,8 @@
 //! Some reads depend on others. For example, a log entry names the rows that applying it reads. The caller therefore
 //! repeats a prediction after each load, until no record is missing.
 //!
-//! The timers that scan the store would otherwise run in the step of an unrelated event. [`Replica::step_foreground`]
-//! returns them as [`BackgroundTask`]s, which the caller prefetches and runs separately.
+//! The timers that scan the store would otherwise run in the step of an unrelated event. A step returns them as
+//! [`BackgroundTask`]s, which the caller prefetches and runs separately.
 
 use bytes::Bytes;
 
@@ -16,17 +16,17 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId, partition_prefix, prefix_end};
 use crate::layout;
 use crate::limits::{
-    COLLECT_ROW_BYTES, REPAIR_STEP_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES,
-    TRANSFER_ROW_BYTES,
+    COLLECT_ROW_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES,
 };
-use crate::message::{
-    Fetch, HISTORY_ROUND, HistoryRequest, Message, Prefix, Repair, Run, Snapshot, Transfer, Votes,
-};
+use crate::message::{Fetch, Prefix, Repair, Run, Snapshot, Transfer, Votes};
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
-use crate::request::{Command, Level, Request, Scan};
+use crate::request::Level;
+use crate::unstable::{Command, History, Message, Request, Scan};
 use crate::version::{Origin, Seq};
 
+use super::prefetch_reader::PrefetchReader;
+use crate::replica::step::Turn;
 use crate::replica::stored::range_after;
 use crate::replica::{Replica, Timer};
 
@@ -37,7 +37,7 @@ const TASK_RANGES_MAX: usize = 16;
 /// Bytes of one range whose scan has no limit of its own in bytes. The limit bounds the caller's memory.
 const RANGE_BYTES_MAX: usize = 4 << 20;
 
-/// A timer that is due and that scans the store. [`Replica::run_task`] runs it.
+/// A timer that is due and that scans the store.
 ///
 /// Two equal tasks do the same work, so it is enough to run one of them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,12 +56,13 @@ impl BackgroundTask {
 
 impl Replica {
     /// Requests the records that this node reads to serve a request.
-    pub fn prefetch_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
+    #[doc(hidden)]
+    pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
         if !self.shards.contains_key(&request.command.shard()) {
             return;
         }
         match &request.command {
-            Command::Scan(scan) => self.prefetch_scan(now, scan, reads),
+            Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
                 let parts = match command {
                     Command::Atomic(_, parts) => parts.as_slice(),
@@ -78,10 +79,11 @@ impl Replica {
     }
 
     /// Requests the records that this node reads to handle a message.
-    pub fn prefetch_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
+    #[doc(hidden)]
+    pub fn predict_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
         match message {
-            Message::Relayed(envelope) => self.prefetch_message(now, &envelope.message, reads),
-            Message::Forward { request, .. } => self.prefetch_request(now, request, reads),
+            Message::Relayed(envelope) => self.predict_message(now, &envelope.message, reads),
+            Message::Forward { request, .. } => self.predict_request(now, request, reads),
             Message::Append(append) => {
                 self.prefetch_logged(append.shard, append.run.origin, append.committed, reads);
                 self.prefetch_run(append.shard, &append.run, reads);
@@ -128,6 +130,11 @@ impl Replica {
                     self.prefetch_register(&vote.row, reads);
                 }
             }
+            Message::History(History::Request(shard, request))
+                if self.shards.contains_key(shard) =>
+            {
+                self.prefetch_history(*shard, request, reads);
+            }
             Message::Collect(collect) => {
                 for tombstone in &collect.rows {
                     self.prefetch_register(&tombstone.row, reads);
@@ -154,7 +161,8 @@ impl Replica {
     }
 
     /// Requests the records that a background task reads.
-    pub fn prefetch_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
+    #[doc(hidden)]
+    pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         match &task.0 {
             Timer::Collect => self.prefetch_tombstone_search(now, reads),
             Timer::Move => {
@@ -163,7 +171,10 @@ impl Replica {
                 prefetch_ranges(ranges, records, RANGE_BYTES_MAX, reads, |_, _| {});
             }
             Timer::Repair => {
-                let (records, bytes) = (self.batches.repair_rows, REPAIR_STEP_BYTES);
+                let (records, bytes) = (
+                    self.batches.repair_rows,
+                    self.batches.caps.repair_step_bytes,
+                );
                 let ranges = self.next_repaired_shards().take(TASK_RANGES_MAX);
                 let ranges = ranges.map(|(shard, after)| (Family::Data, shard, after));
                 prefetch_ranges(ranges, records, bytes, reads, |_, _| {});
@@ -175,7 +186,17 @@ impl Replica {
                     prefetch_row(&row, reads);
                 }
             }
-            _ => {}
+            // These are not tasks.
+            Timer::Heartbeat
+            | Timer::Answered
+            | Timer::Maintenance
+            | Timer::Deadline(_)
+            | Timer::Forward(_)
+            | Timer::Attempt(..)
+            | Timer::Retry(_)
+            | Timer::Read(_)
+            | Timer::Seals
+            | Timer::Chain => {}
         }
     }
 
@@ -188,35 +209,12 @@ impl Replica {
         }
     }
 
-    /// A page of a client's scan. Rows that are not shown do not count against its limit, so it may need several ranges.
-    fn prefetch_scan(&self, now: Now, scan: &Scan, reads: &mut dyn Prefetcher) {
-        let moment = self.clock.moment(now);
-        let (mut shown, mut visited, mut bytes) = (0, 0, 0);
-        let (mut rest, order) = (scan.range(), scan.order());
-        let mut records = scan.limit.clamp(1, SCAN_VISITED_MAX);
-        while !rest.is_empty() {
-            let (from, to) = (rest.start().clone(), Some(rest.end().clone()));
-            let range =
-                ScanRange::new(Family::Data, from, to, records, SCAN_BYTES_MAX).with_order(order);
-            let mut is_full = false;
-            let prefetched = reads.scan(range, &mut |key, value| {
-                is_full =
-                    shown >= scan.limit || bytes >= SCAN_BYTES_MAX || visited >= SCAN_VISITED_MAX;
-                if is_full {
-                    return;
-                }
-                visited += 1;
-                bytes += key.len() + value.len();
-                let is_public = Row::from_bytes(key.clone()).is_some_and(|it| !it.is_internal());
-                let is_found = Record::from_record(value).is_ok_and(|it| it.state.is_found(moment));
-                shown += usize::from(is_public && is_found);
-            });
-            match prefetched {
-                Prefetched::Until(next) if !is_full => rest = rest.remainder(order, next),
-                _ => return,
-            }
-            records = (records * 4).min(SCAN_VISITED_MAX);
-        }
+    /// A page of a client's scan. The prediction reads the page as the step will, from the records that are in memory.
+    fn prefetch_scan(&self, now: Now, request: &Request, scan: &Scan, reads: &mut dyn Prefetcher) {
+        let records = scan.limit.clamp(1, SCAN_VISITED_MAX)..=SCAN_VISITED_MAX;
+        let reader = PrefetchReader::new(reads, records, SCAN_BYTES_MAX);
+        // The step reports a damaged record.
+        let _ = self.read_page(&Turn::new(now, &reader), request, scan);
     }
 
     /// The rows of the received entries that are not applied yet.
@@ -312,15 +310,9 @@ impl Replica {
         }
     }
 
-    /// A page of votes or of the change history, for a peer that takes over a shard.
+    /// A page of votes, for a peer that takes over a shard.
     fn prefetch_fetch(&self, fetch: &Fetch, reads: &mut dyn Prefetcher) {
         if !self.shards.contains_key(&fetch.shard) {
-            return;
-        }
-        if fetch.round == HISTORY_ROUND {
-            if let Some(request) = HistoryRequest::from_fetch(fetch) {
-                self.prefetch_history(fetch.shard, &request, reads);
-            }
             return;
         }
         let bytes = self.retention.page_bytes.min(TRANSFER_PAGE_BYTES);

@@ -3,7 +3,8 @@
 
 use crate::effect::Note;
 use crate::key::OpId;
-use crate::request::{Command, Level, Reason, Refusal, Request};
+use crate::request::Level;
+use crate::unstable::{Command, Reason, Refusal, Request};
 
 use crate::replica::eventual::atomic;
 use crate::replica::pending::{JobId, Requester};

@@ -1,8 +1,8 @@
 //! Eventual and session writes to counters and set elements that have a time to live (`value/expiring.rs`).
 
 use crate::clock::Hlc;
-use crate::request::{Command, Reason, Refusal, Request};
 use crate::topology::ValueType;
+use crate::unstable::{Command, Reason, Refusal, Request};
 use crate::value::{Actor, Element, State, Update, Writer};
 use crate::version::Dot;
 

@@ -12,11 +12,10 @@ use crate::limits::{CLOCK_AHEAD_MAX_MS, SCAN_BYTES_MAX, SCAN_VISITED_MAX};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
-use crate::request::{
-    Answer, Command, Found, Reason, Receipt, Refusal, Reply, Request, Scan, ScannedRow,
-};
+use crate::request::{Found, Receipt, ScannedRow};
 use crate::session::Context;
 use crate::topology::ValueType;
+use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
@@ -119,7 +118,7 @@ impl Replica {
         let (mut visited, mut bytes) = (0, 0);
         let mut next = None;
         let mut damage = None;
-        let (range, order) = (scan.range(), scan.order());
+        let (range, order) = (&scan.range, scan.order);
         #[cfg(feature = "mutants")]
         let order = self.mutate_scan_order(order);
         let moment = self.moment_for(turn, request);

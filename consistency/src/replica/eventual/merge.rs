@@ -9,7 +9,7 @@ use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::mutants::Mutant;
 use crate::record::Record;
-use crate::request::{Command, Reason, Refusal};
+use crate::unstable::{Command, Reason, Refusal};
 use crate::value::{Element, State};
 use crate::version::{Dot, Tag};
 

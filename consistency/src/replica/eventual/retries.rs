@@ -14,8 +14,9 @@ use crate::limits::{
 };
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
-use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
+use crate::request::Level;
 use crate::session::Context;
+use crate::unstable::{Answer, Reason, Refusal, Reply, Request};
 use crate::version::Dot;
 
 use crate::replica::Replica;

@@ -13,7 +13,7 @@
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::message::{Message, SealStep, Sealing, Tail};
+use crate::message::{SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Committers;
@@ -22,6 +22,7 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Standing};
 use crate::roster::Decree;
+use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
 /// Marks the term number in a push as the term of a seal. The term numbers of rosters never have this bit.

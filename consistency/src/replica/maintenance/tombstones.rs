@@ -43,12 +43,12 @@ use crate::layout;
 use crate::limits::{
     COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS, PULL_BYTES_MAX,
 };
-use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, Watermark};
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
+use crate::unstable::Message;
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 

@@ -39,12 +39,13 @@ use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS};
-use crate::message::{Fetch, HISTORY_ROUND, Message, Need, Page, Statement, Transfer, Votes};
+use crate::message::{Fetch, Need, Page, Statement, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::peer::PullPurpose;
 use crate::replica::step::Turn;
+use crate::unstable::Message;
 use crate::version::{Origin, Seq};
 
 /// The shards that remain to be fetched.
@@ -301,12 +302,6 @@ impl Replica {
     /// Handles a transfer request or response from another holder of a shard.
     pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
         match word {
-            Transfer::Fetch(fetch) if fetch.round == HISTORY_ROUND => {
-                self.on_history_request(turn, from, &fetch);
-            }
-            Transfer::Page(page) if page.round == HISTORY_ROUND => {
-                self.on_history_page(turn, from, &page);
-            }
             Transfer::Page(page) => self.on_page(turn, from, page),
             Transfer::Fetch(fetch) => {
                 if let Some(page) = self.answer_fetch(turn, from, &fetch) {

@@ -41,7 +41,9 @@ fn eventual_put_reads_its_row_once() {
     let request = Request::new(put, Level::Eventual, Duration::from_secs(20));
     let (id, mut effects) = (OpId(2), Vec::new());
     let event = Event::Request { id, request };
-    bench.replica.step(bench.now, event, &reader, &mut effects);
+    bench
+        .replica
+        .handle(bench.now, event, &reader, &mut effects);
     let is_success = |it: &Effect| matches!(it, Effect::Reply { result: Ok(_), .. });
     assert!(effects.iter().any(is_success));
     assert_eq!(reader.rows_read.get(), 1);
@@ -77,7 +79,7 @@ fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
 #[test]
 fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
     let (mut plain, mut deferring) = (Fixture::new(1, 1, 32), Fixture::new(1, 1, 32));
-    deferring.replica.defer_bookkeeping();
+    deferring.ends_batches = false;
     let rows = rows(32, 32);
     for batch in 0..3 {
         for bench in [&mut plain, &mut deferring] {
@@ -88,14 +90,14 @@ fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
                 bench.receive(1, entries(row, runs, false));
             }
         }
-        let writes = deferring.replica.take_bookkeeping();
+        let writes = deferring.replica.end_batch();
         assert_eq!(writes.len(), 5, "two records per origin, and the sequence");
         for write in writes {
             let key = (write.family, write.key);
             deferring.disk.0.insert(key, write.value.unwrap());
         }
         assert_eq!(deferring.disk.0, plain.disk.0);
-        assert!(deferring.replica.take_bookkeeping().is_empty());
+        assert!(deferring.replica.end_batch().is_empty());
     }
     assert_eq!(deferring.sent, plain.sent);
     assert_eq!(deferring.replies, plain.replies);
@@ -105,10 +107,9 @@ fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
 #[test]
 fn deferred_bookkeeping_is_written_by_a_step_that_only_moves_a_log() {
     let mut bench = Fixture::new(1, 1, 1);
-    bench.replica.defer_bookkeeping();
     let mut turn = Turn::new(bench.now, &bench.disk);
     turn.move_log(row(1, 0).shard(), origin(1));
-    bench.replica.store_bookkeeping(&mut turn);
+    bench.replica.note_bookkeeping(&mut turn);
     assert!(turn.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
 }
 

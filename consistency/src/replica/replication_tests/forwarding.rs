@@ -4,7 +4,8 @@ use super::*;
 use crate::limits::OPEN_REQUESTS_MAX;
 use crate::record::RequestId;
 use crate::replica::pending::Requester;
-use crate::request::{Applied, Reason};
+use crate::request::Applied;
+use crate::unstable::Reason;
 
 fn put_request() -> Request {
     let put = Command::Put(row(1, 0), Bytes::from_static(b"x"));

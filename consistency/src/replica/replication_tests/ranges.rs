@@ -6,7 +6,7 @@ use std::ops::Bound;
 use super::*;
 use crate::configuration::FORMAT_3;
 use crate::key::{KeyRange, Order};
-use crate::request::{Answer, Reason, Scan};
+use crate::unstable::{Answer, Reason, Scan};
 
 const ROWS: usize = 1_000_000;
 
@@ -79,7 +79,7 @@ fn page_of(bench: &mut Fixture, store: &LargePartition, scan: Scan) -> (Vec<Row>
         request: Request::new(Command::Scan(scan), Level::Eventual, deadline),
     };
     let mut effects = Vec::new();
-    bench.replica.step(bench.now, event, store, &mut effects);
+    bench.replica.handle(bench.now, event, store, &mut effects);
     let answer = effects.into_iter().find_map(|effect| match effect {
         Effect::Reply { result, .. } => Some(result.unwrap().answer),
         _ => None,
@@ -124,7 +124,7 @@ fn a_range_in_a_million_rows_reads_only_the_rows_that_it_returns() {
                     assert_eq!(expected.next(), None);
                     break;
                 };
-                scan.from = next;
+                scan.range = scan.range.remainder(order, next);
             }
         }
     }

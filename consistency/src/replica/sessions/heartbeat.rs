@@ -21,9 +21,10 @@ use crate::layout;
 use crate::limits::{
     CLOSED_TIMESTAMPS_STORE_MS, HEARTBEAT_BUSY_FOR_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
 };
-use crate::message::{Echo, Heartbeat, Message};
+use crate::message::{Echo, Heartbeat};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
+use crate::unstable::Message;
 
 use crate::replica::peer::{Peer, PeerClosedTimestamp};
 use crate::replica::step::{Turn, damaged};

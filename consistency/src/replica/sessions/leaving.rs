@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use crate::configuration::{Moves, Stage};
 use crate::key::NodeId;
-use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
-use crate::request::{Applied, Level, Reason, Refusal, Reply, Request};
+use crate::request::{Applied, Level};
+use crate::unstable::{Envelope, Message, Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
@@ -31,10 +31,7 @@ const ROLLED_BACK: &str =
     "this node was removed by a rollback, and the request was not applied; try another node";
 
 impl Replica {
-    /// Makes the replica reject forwarded requests from now on, so that its peers send them to other replicas.
-    ///
-    /// Requests in progress continue, and the replica still replicates and votes.
-    pub fn begin_shutdown(&mut self) {
+    pub(crate) fn on_shutdown(&mut self) {
         self.sessions.is_shutting_down = true;
     }
 

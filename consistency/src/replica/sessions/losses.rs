@@ -16,8 +16,8 @@
 use crate::clock::Hlc;
 use crate::gap::Gap;
 use crate::mutants::Mutant;
-use crate::request::{Reason, Refusal, Reply, Request};
 use crate::session::Context;
+use crate::unstable::{Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::pending::Job;

@@ -12,9 +12,9 @@ use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::mutants::{Mutant, Rules};
-use crate::request::{Reason, Refusal};
 use crate::session::Context;
 use crate::topology::Topology;
+use crate::unstable::{Reason, Refusal};
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
@@ -129,7 +129,8 @@ impl Replica {
     ///
     /// # Errors
     /// This node has lost data, keeps no history, or reads no shard of the keyspace.
-    pub fn resolved(
+    #[doc(hidden)]
+    pub fn resolved_times(
         &self,
         now: Now,
         keyspace: KeyspaceId,

@@ -15,10 +15,10 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
-use crate::message::Message;
 use crate::mutants::Mutant;
-use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
+use crate::request::{Applied, Level};
 use crate::session::Context;
+use crate::unstable::{Command, Message, Reason, Refusal, Reply, Request};
 use crate::version::Origin;
 
 use crate::replica::internal_events::InternalEvent;
@@ -452,7 +452,7 @@ impl Replica {
 
     /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
     fn peers_understand(&self, command: &Command) -> bool {
-        let descends = matches!(command, Command::Scan(scan) if scan.order().is_descending());
+        let descends = matches!(command, Command::Scan(scan) if scan.order.is_descending());
         !descends || self.writes_format_3()
     }
 

@@ -16,12 +16,13 @@ use std::sync::Arc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::message::{Delegated, Message, Vote};
+use crate::message::{Delegated, Vote};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
+use crate::unstable::Message;
 use crate::version::{Ballot, ShardEpoch};
 
 use crate::replica::Replica;

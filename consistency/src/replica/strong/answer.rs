@@ -14,8 +14,9 @@ use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
 use crate::register::{Outcome, StrongValue};
-use crate::request::{Answer, Level, Path, Reason, Receipt, Refusal, Reply};
+use crate::request::{Level, Path, Receipt};
 use crate::session::Context;
+use crate::unstable::{Answer, Reason, Refusal, Reply};
 use crate::value::Unwritable;
 use crate::version::Ballot;
 

@@ -25,9 +25,10 @@ use crate::limits::{
     COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, OWNER_ASKED_MAX,
     OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS,
 };
-use crate::message::{Message, Vote};
+use crate::message::Vote;
 use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
+use crate::unstable::Message;
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;

@@ -21,7 +21,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
-use crate::message::{Delegate, Delegated, Message, Vote};
+use crate::message::{Delegate, Delegated, Vote};
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Voters;
@@ -29,6 +29,7 @@ use crate::register::acceptor::Nack;
 use crate::register::delegation::{Taken, take};
 use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue};
 use crate::request::Path;
+use crate::unstable::Message;
 use crate::version::Ballot;
 
 use crate::replica::Replica;

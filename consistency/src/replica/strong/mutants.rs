@@ -6,15 +6,14 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, Row};
-use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::{Tally, Voters};
 use crate::record::{Change, Entry, Record};
 use crate::register::strong_value::Place;
 use crate::register::{Base, Batch, Outcome, StrongValue};
-use crate::request::{Command, Refusal, Reply};
 use crate::session::Context;
+use crate::unstable::{Command, Message, Refusal, Reply};
 use crate::value::State;
 use crate::version::Ballot;
 

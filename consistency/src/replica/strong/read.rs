@@ -13,12 +13,13 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
-use crate::message::{Message, Vote};
+use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
-use crate::request::{Level, Path, Reason, Reply};
+use crate::request::{Level, Path};
+use crate::unstable::{Message, Reason, Reply};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;

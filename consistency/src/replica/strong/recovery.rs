@@ -20,7 +20,8 @@ use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
-use crate::request::{Command, Level, Request};
+use crate::request::Level;
+use crate::unstable::{Command, Request};
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Requester};

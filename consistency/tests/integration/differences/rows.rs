@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::limits::{REPAIR_ROWS_NAMED, REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{BatchSizes, RepairProgress};
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::Event;
 use hansa_consistency::value::{Actor, Counter, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 use proptest::prelude::*;
@@ -79,8 +79,7 @@ impl Differing {
         cluster.crash(WRITER);
         let (replicas, mut merged) = (&REPLICAS[..replicas], BTreeMap::new());
         for node in replicas {
-            let machine = cluster.machines.get_mut(node).unwrap();
-            machine.replica.as_mut().unwrap().set_batch_sizes(sizes);
+            cluster.resize(*node, sizes);
         }
         // Recent writes, so that no tombstone is old enough for collection.
         let recently = Hlc::from_ms(cluster.now_at(WRITER).wall_ms - 1000);

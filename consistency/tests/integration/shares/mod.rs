@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Answer, Command, Found, Level};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Answer, Command};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

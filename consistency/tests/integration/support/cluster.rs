@@ -9,18 +9,18 @@ use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::effect::{Effect, Note};
-use hansa_consistency::event::Event;
+use hansa_consistency::effect::Note;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{
-    Config, Opened, Replica, Retention, Standing, next_start, outliving,
+    BatchSizes, Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
-use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
+use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::{Command, Effect, Event, Refusal, Reply, Request};
 use hansa_consistency::value::State;
 
 use super::disk::Disk;
@@ -123,7 +123,7 @@ pub(crate) struct Cluster {
     next_op: u64,
     pub(crate) rules: Rules,
     pub(crate) retention: Retention,
-    /// Whether a frozen node sends the messages that [may leave early](hansa_consistency::message::Envelope::may_leave_early).
+    /// Whether a frozen node sends the messages that [may leave early](hansa_consistency::unstable::Envelope::may_leave_early).
     pub(crate) sends_early: bool,
 }
 
@@ -436,7 +436,7 @@ impl Cluster {
         id
     }
 
-    /// Feeds one event to a node, and executes the resulting effects.
+    /// Feeds one event to a node as a batch of its own, and executes the resulting effects and tasks.
     pub(crate) fn feed(&mut self, node: NodeId, event: Event) {
         let now = self.now_at(node);
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
@@ -445,12 +445,31 @@ impl Cluster {
         };
         let mut effects = Vec::new();
         machine.disk.take_used_pending();
-        replica.step(now, event, &machine.disk, &mut effects);
+        replica.handle(now, event, &machine.disk, &mut effects);
         let used_pending = machine.disk.take_used_pending();
+        let mut last_writes = Vec::new();
+        replica.handle(now, Event::EndBatch, &machine.disk, &mut last_writes);
+        if let (Some(Effect::Persist(batch)), Some(Effect::Persist(writes))) =
+            (effects.first_mut(), last_writes.pop())
+        {
+            batch.extend(writes);
+        }
+        let mut tasks = Vec::new();
         for effect in effects {
-            self.carry_out(node, effect, used_pending);
+            match effect {
+                Effect::Task(task) => tasks.push(task),
+                other => self.carry_out(node, other, used_pending),
+            }
         }
         self.renew(node);
+        for task in tasks {
+            self.feed(node, Event::Task(task));
+        }
+    }
+
+    /// Changes the batch sizes of a running node until it restarts.
+    pub(crate) fn resize(&mut self, node: NodeId, sizes: BatchSizes) {
+        self.feed(node, Event::Resize(Box::new(sizes)));
     }
 
     fn carry_out(&mut self, node: NodeId, effect: Effect, used_pending: bool) {

@@ -71,7 +71,6 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::conflict::Conflict;
 use hansa_consistency::effect::Note;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{
     ClusterId, KeyError, NodeId, OpId, Row, ShardId, partition_prefix, prefix_end,
 };
@@ -81,9 +80,10 @@ use hansa_consistency::port::{Family, Reader};
 use hansa_consistency::record::{Record, RequestId};
 use hansa_consistency::register::Alteration;
 use hansa_consistency::replica::{Discard, Obstacle, PairProgress, Retention, digest};
-use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
+use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request, Scan};
 use hansa_consistency::value::{Seen, State};
 use hansa_consistency::version::{Origin, ShardEpoch};
 
@@ -835,20 +835,21 @@ impl Play {
 
 fn rows(key: &Row) -> Scan {
     let from = partition_prefix(key.as_bytes()).expect("a key");
-    Scan {
-        from: Bytes::copy_from_slice(from),
-        to: prefix_end(from).expect("a key"),
-        ..members(key)
-    }
+    Scan::ascending(
+        key.shard().keyspace,
+        Bytes::copy_from_slice(from),
+        prefix_end(from).expect("a key"),
+        100,
+    )
 }
 
 fn members(key: &Row) -> Scan {
-    Scan {
-        keyspace: key.shard().keyspace,
-        from: key.as_bytes().clone(),
-        to: key.elements_end(),
-        limit: 100,
-    }
+    Scan::ascending(
+        key.shard().keyspace,
+        key.as_bytes().clone(),
+        key.elements_end(),
+        100,
+    )
 }
 
 fn etag_of(reply: &Reply) -> Bytes {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::unstable::{Envelope, Message};
 
 /// A message in flight.
 #[derive(Clone)]
@@ -14,7 +14,7 @@ pub(crate) struct Mail {
     pub(crate) envelope: Envelope,
 }
 
-/// Selects messages by their [`Message::name`](hansa_consistency::message::Message::name), sender and receiver.
+/// Selects messages by their [`Message::name`](hansa_consistency::unstable::Message::name), sender and receiver.
 #[derive(Clone)]
 pub(crate) struct Pattern {
     /// Empty for every kind.

@@ -119,7 +119,7 @@ pub(crate) fn read(
         (_, true) => ChangeLevel::Strong,
         _ => ChangeLevel::Eventual,
     };
-    let resolved = match replica.resolved(now, row.shard().keyspace, level) {
+    let resolved = match replica.resolved_times(now, row.shard().keyspace, level) {
         Ok(resolved) => resolved,
         Err(refusal) => return vec![format!("refused {}", refusal.reason.name())],
     };

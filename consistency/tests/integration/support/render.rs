@@ -9,8 +9,9 @@ use hansa_consistency::conflict::{Conflict, Decider};
 use hansa_consistency::key::{Field, FieldType, NodeId, RegionId};
 use hansa_consistency::record::Record;
 use hansa_consistency::register::Bundle;
-use hansa_consistency::request::{Answer, Applied, Found, Level, Refusal, Reply};
+use hansa_consistency::request::{Applied, Found, Level};
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Answer, Refusal, Reply};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 

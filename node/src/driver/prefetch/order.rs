@@ -17,9 +17,9 @@
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, ShardId, partition_prefix};
-use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::replica::BackgroundTask;
-use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Envelope, Message, Request};
 
 use super::Work;
 use crate::driver::Caller;
@@ -64,6 +64,7 @@ impl Work {
                     Message::Pull { shard, .. } => Some(Lane::Bulk(*from, Some(*shard))),
                     Message::Snapshot(page) => Some(Lane::Bulk(*from, Some(page.shard))),
                     Message::Transfer(it) => Some(Lane::Bulk(*from, Some(it.shard()))),
+                    Message::History(it) => Some(Lane::Bulk(*from, Some(it.shard()))),
                     Message::Collect(it) => Some(Lane::Bulk(*from, Some(it.shard))),
                     Message::Repair(_) => Some(Lane::Bulk(*from, None)),
                     other => Some(other.register_row().map_or(Lane::Peer(*from), key_lane)),
@@ -101,6 +102,7 @@ impl Work {
                 Message::Pull { .. }
                     | Message::Snapshot(_)
                     | Message::Transfer(_)
+                    | Message::History(_)
                     | Message::Collect(_)
                     | Message::Repair(_)
             ),

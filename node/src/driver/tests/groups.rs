@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::thread::ThreadId;
 
-use hansa_consistency::message::Message;
+use hansa_consistency::unstable::Message;
 
 use super::peers::{PEER, from_peer};
 use super::*;
@@ -16,7 +16,7 @@ struct Probe {
     permits: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Outbound for Probe {
+impl PeerSender for Probe {
     fn send(&self, _to: NodeId, envelope: Envelope) {
         let thread = std::thread::current().id();
         self.sends.send((envelope.store_sequence, thread)).unwrap();
@@ -39,7 +39,7 @@ impl Observer for Probe {
 
 fn shared(
     fixture: &Fixture,
-    outbound: Arc<dyn Outbound>,
+    outbound: Arc<dyn PeerSender>,
     observer: Arc<dyn Observer>,
 ) -> PipelineShared {
     PipelineShared {
@@ -65,7 +65,7 @@ fn numbered_group(number: u64) -> Group {
         store_sequence: number,
         ..from_peer(Message::StartAsk)
     };
-    group.send(PEER, envelope);
+    group.send(PEER, envelope, Default::default());
     group
 }
 

@@ -2,10 +2,11 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::message::{Append, Message, Run};
+use hansa_consistency::message::{Append, Run};
 use hansa_consistency::record::{Change, Entry, RequestId};
 use hansa_consistency::replica::Standing;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::Message;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
@@ -137,11 +138,11 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
     fixture.store.set(Disk::Hangs);
     let entry = pushed(1);
     for _ in 0..3 {
-        handle.received(entry.clone(), 0).await;
+        handle.deliver(entry.clone(), 0).await;
     }
     applied(&handle, 1).await;
     // A pull claims nothing, so it does not wait for the disk. It proves that the earlier messages were stepped.
-    handle.received(pushed(9), 0).await;
+    handle.deliver(pushed(9), 0).await;
     fixture.sent.wait_for("pull").await;
     assert_eq!(fixture.sent.count("acknowledge"), 0, "before the sync");
 
@@ -162,7 +163,7 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
         seen_start: 1,
         lost: false,
     };
-    handle.received(from_peer(answer), 0).await;
+    handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
@@ -170,7 +171,7 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     // Wait longer than the heartbeat interval, after which entries are resent. The traffic keeps the clock's bound
     // current, so that the step that resends writes nothing itself.
     for _ in 0..130 {
-        handle.received(pushed(9), 0).await;
+        handle.deliver(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(fixture.sent.count("append"), 0, "before the sync");
@@ -185,7 +186,7 @@ async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried
     let driver = fixture.start();
     let handle = driver.handle();
     // A peer's first message causes writes. Let them become durable before the disk hangs.
-    handle.received(from_peer(Message::StartAsk), 0).await;
+    handle.deliver(from_peer(Message::StartAsk), 0).await;
     fixture.sent.wait_for("start_answer").await;
     fixture.store.set(Disk::Hangs);
     let command = Command::Put(row("forwarded"), Bytes::from_static(b"value"));
@@ -203,10 +204,10 @@ async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried
             start: 1,
             request,
         };
-        handle.received(from_peer(forward), 0).await;
+        handle.deliver(from_peer(forward), 0).await;
     }
     applied(&handle, 1).await;
-    handle.received(pushed(9), 0).await;
+    handle.deliver(pushed(9), 0).await;
     fixture.sent.wait_for("pull").await;
     assert_eq!(fixture.sent.count("forwarded"), 0, "before the sync");
 
@@ -233,7 +234,7 @@ async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
         start: handle.status().start,
         request: Request::new(put, Level::Eventual, Duration::from_secs(20)),
     };
-    handle.received(from_peer(forward), 0).await;
+    handle.deliver(from_peer(forward), 0).await;
     assert!(handle.flush().await);
     let refusal = fixture
         .sent
@@ -267,7 +268,7 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
         seen_start: 1,
         lost: false,
     };
-    handle.received(from_peer(answer), 0).await;
+    handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
     // A promise does wait if the clock has passed its synced bound, which can happen in any one round on a busy machine.
     for round in 0..200 {
@@ -294,8 +295,8 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
             next: None,
         };
         fixture.store.set(Disk::Hangs);
-        handle.received(from_peer(prepare), 0).await;
-        handle.received(from_peer(accept), 0).await;
+        handle.deliver(from_peer(prepare), 0).await;
+        handle.deliver(from_peer(accept), 0).await;
         let left_early = fixture.sent.exceeds_soon("promised", round).await;
         let accepted_early = match left_early {
             true => fixture.sent.exceeds_soon("accepted", round).await,

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
-use hansa_consistency::message::{Message, Vote};
+use hansa_consistency::key::{KeyRange, Order};
+use hansa_consistency::message::Vote;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::Scan;
+use hansa_consistency::unstable::{Message, Scan};
 use hansa_consistency::version::{Ballot, ShardEpoch};
 
 use super::peers::{PEER, from_peer, pair, pushed};
@@ -107,13 +108,13 @@ fn sorted_row(sort: &str) -> Row {
 
 /// The values of the rows whose sort keys are digits.
 async fn scan(handle: &DriverHandle, limit: usize) -> Vec<Found> {
-    let scan = Scan {
-        keyspace: KeyspaceId(0),
-        from: sorted_row("0").as_bytes().clone(),
-        to: sorted_row("a").as_bytes().clone(),
+    let scan = Scan::ascending(
+        KeyspaceId(0),
+        sorted_row("0").as_bytes().clone(),
+        sorted_row("a").as_bytes().clone(),
         limit,
-    };
-    let reply = handle.request(request(Command::Scan(scan), Level::Eventual));
+    );
+    let reply = handle.submit(request(Command::Scan(scan), Level::Eventual));
     match reply.await.unwrap().answer {
         Answer::Page { rows, .. } => rows.into_iter().map(|it| it.found).collect(),
         other => panic!("{other:?}"),
@@ -125,7 +126,7 @@ async fn write(handle: &DriverHandle, sort: &str, value: Option<&'static str>) {
         Some(value) => Command::Put(sorted_row(sort), value.into()),
         None => Command::Delete(sorted_row(sort)),
     };
-    let reply = handle.request(request(command, Level::Eventual));
+    let reply = handle.submit(request(command, Level::Eventual));
     reply.await.unwrap();
 }
 
@@ -198,13 +199,16 @@ async fn a_descending_page_is_prefetched_from_the_end_of_its_range() {
     for sort in ["159", "158", "157"] {
         write(&handle, sort, None).await;
     }
-    let scan = Scan {
-        keyspace: KeyspaceId(0),
-        from: sorted_row("a").as_bytes().clone(),
-        to: sorted_row("0").as_bytes().clone(),
-        limit: 2,
-    };
-    let reply = handle.request(request(Command::Scan(scan), Level::Eventual));
+    let scan = Scan::new(
+        KeyspaceId(0),
+        &KeyRange::new(
+            sorted_row("0").as_bytes().clone(),
+            sorted_row("a").as_bytes().clone(),
+        ),
+        Order::Descending,
+        2,
+    );
+    let reply = handle.submit(request(Command::Scan(scan), Level::Eventual));
     let Answer::Page { rows, .. } = reply.await.unwrap().answer else {
         panic!("a scan returns a page");
     };
@@ -273,7 +277,7 @@ async fn a_waiting_write_is_not_applied_after_its_deadline_or_a_cancellation() {
         deadline: now().monotonic + Duration::from_millis(10),
         ..request(Command::Put(row("key"), "late".into()), Level::Eventual)
     };
-    let refusal = handle.request(late).await.unwrap_err();
+    let refusal = handle.submit(late).await.unwrap_err();
     assert_eq!(
         (refusal.reason, refusal.applied),
         (Reason::DeadlineExceeded, Applied::No)
@@ -359,12 +363,12 @@ async fn a_vote_overtakes_log_entries_which_keep_their_order() {
         seen_start: 1,
         lost: false,
     };
-    handle.received(from_peer(answer), 0).await;
+    handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
 
     gate.close_for(vec![row("pushed")]);
     for seq in 1..=3 {
-        handle.received(pushed(seq), 0).await;
+        handle.deliver(pushed(seq), 0).await;
     }
     let read = Message::Read {
         vote: Vote {
@@ -374,7 +378,7 @@ async fn a_vote_overtakes_log_entries_which_keep_their_order() {
         },
         have: Ballot::ZERO,
     };
-    handle.received(from_peer(read), 0).await;
+    handle.deliver(from_peer(read), 0).await;
     fixture.sent.wait_for("read_answer").await;
     let flushed = begin(handle.flush());
     gate.holds(1).await;
@@ -397,9 +401,9 @@ async fn a_pull_is_read_on_the_pool_even_if_the_store_is_fast() {
         after: None,
         retired: None,
     };
-    handle.received(from_peer(pull), 0).await;
+    handle.deliver(from_peer(pull), 0).await;
     gate.holds(1).await;
-    handle.received(from_peer(Message::StartAsk), 0).await;
+    handle.deliver(from_peer(Message::StartAsk), 0).await;
     fixture.sent.wait_for("start_answer").await;
     gate.open();
     fixture.sent.wait_for("entries").await;
@@ -428,7 +432,7 @@ async fn a_forwarded_request_is_answered_however_many_arrive_while_it_waits() {
     gate.close_for(vec![row("cold")]);
     for id in 1..=FORWARDS as u64 {
         let key = if id == 1 { "cold" } else { "hot" };
-        handle.received(forwarded_get(id, key), 0).await;
+        handle.deliver(forwarded_get(id, key), 0).await;
     }
     let waiting = FORWARDS - (FORWARDS_OVERTAKING_MAX as usize - 1);
     let all_arrived = until(&handle, |it| it.status().open_requests == waiting);

@@ -1,6 +1,6 @@
 //! The receiving end of a peer's link.
 
-use hansa_consistency::message::Message;
+use hansa_consistency::unstable::Message;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, peer_frame::Body};
 use tokio::sync::mpsc;
@@ -27,7 +27,7 @@ async fn dial(
 }
 
 fn message(node: &Running, from: u16) -> Body {
-    Body::Envelope(wire::envelope_to_wire(Envelope {
+    Body::Envelope(crate::wire::encode_envelope(Envelope {
         cluster: node.edge.names().cluster(),
         from: NodeId(from),
         start: 1,

@@ -23,8 +23,9 @@ use hansa_consistency::port::{Damaged, Family};
 use hansa_consistency::quorum::majority;
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::topology::{Keyspace, Mixing};
+use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request, Scan};
 use hansa_consistency::value::State;
 use hansa_consistency::version::Ballot;
 use hansa_proto::v1;
@@ -179,7 +180,7 @@ impl Edge {
                 Failure::invalid("shard", message)
             })?,
         };
-        let refused = |refusal| Failure::of(self.names().cluster(), refusal);
+        let refused = |refusal| Failure::from_refusal(self.names().cluster(), refusal);
         if !self.holds(shard) {
             let message =
                 "this node does not have a replica of the shard; send the request to another node";
@@ -189,7 +190,7 @@ impl Edge {
             .acquire_owned()
             .await;
         let staleness = self.staleness_of(shard).await?;
-        let view = self.driver.view().await.map_err(refused)?;
+        let view = self.driver.durable_view().await.map_err(refused)?;
         let (pages, taken) = mpsc::channel(1);
         let edge = Arc::clone(self);
         let runtime = Handle::current();
@@ -214,7 +215,9 @@ impl Edge {
             }
             if let Err(error) = read {
                 // The client may have disconnected.
-                let _ = send(Err(edge.refusal(Failure::of(cluster, unread(&error)))));
+                let _ = send(Err(
+                    edge.refusal(Failure::from_refusal(cluster, unread(&error)))
+                ));
             }
         });
         Ok(ReceiverStream::new(taken))
@@ -314,12 +317,12 @@ impl Edge {
 
 /// An eventual scan for the first row of a shard.
 fn scan_first_row(shard: ShardId, deadline: Duration) -> Request {
-    let scan = Command::Scan(Scan {
-        keyspace: shard.keyspace,
-        from: Bytes::copy_from_slice(&shard.prefix()),
-        to: Bytes::copy_from_slice(&shard.end().unwrap_or([u8::MAX; 4])),
-        limit: 1,
-    });
+    let scan = Command::Scan(Scan::ascending(
+        shard.keyspace,
+        Bytes::copy_from_slice(&shard.prefix()),
+        Bytes::copy_from_slice(&shard.end().unwrap_or([u8::MAX; 4])),
+        1,
+    ));
     plain(scan, Level::Eventual, 0, deadline)
 }
 

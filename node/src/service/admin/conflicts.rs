@@ -12,7 +12,7 @@ use hansa_consistency::conflict::{Conflict, Decider};
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
-use hansa_consistency::request::{Reason, Refusal};
+use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_consistency::version::{Stamp, Tag};
 use hansa_proto::v1;
 
@@ -59,7 +59,7 @@ impl Edge {
             after: request.after,
             now: self.hlc(),
         };
-        let refused = |refusal| Failure::of(names.cluster(), refusal);
+        let refused = |refusal| Failure::from_refusal(names.cluster(), refusal);
         let unread = |error: &dyn std::fmt::Display| {
             let message = format!(
                 "cannot read the conflict log on this node: {error}; send the request to another \
@@ -67,7 +67,7 @@ impl Edge {
             );
             refused(Refusal::not_applied(Reason::StoreFailed, message))
         };
-        let view = self.driver.view().await.map_err(refused)?;
+        let view = self.driver.durable_view().await.map_err(refused)?;
         let edge = Arc::clone(self);
         let read = move || edge.conflict_page(&*view, &wanted);
         let page = tokio::task::spawn_blocking(read).await;

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
-use hansa_consistency::replica::KEYSPACE_LOST;
-use hansa_consistency::request::Refusal;
+use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::failure::Failure;
@@ -121,7 +120,7 @@ impl Edge {
         keyspace: KeyspaceId,
         mut refusal: Refusal,
     ) -> Refusal {
-        if refusal.message == KEYSPACE_LOST && keyspace != KeyspaceId::SYSTEM {
+        if refusal.reason == Reason::KeyspaceLost && keyspace != KeyspaceId::SYSTEM {
             let names = self.names();
             refusal.message = format!(
                 "keyspace {} is lost, because its only voting replica lost its data; nothing was \

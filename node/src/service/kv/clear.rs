@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hansa_consistency::key::{Row, sort_prefix};
-use hansa_consistency::request::clear::Clear;
-use hansa_consistency::request::{Applied, Command};
+use hansa_consistency::request::Applied;
 use hansa_consistency::session::SessionToken;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::Command;
+use hansa_consistency::unstable::clear::Clear;
 use hansa_proto::v1;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -33,7 +34,7 @@ impl Edge {
         }
         let template = options.request(Command::Delete(key.clone()));
         let mut clear = Clear::new(target.policy.value_type, key, prefix.clone(), template)
-            .map_err(|refusal| Failure::of(self.names().cluster(), refusal))?;
+            .map_err(|refusal| Failure::from_refusal(self.names().cluster(), refusal))?;
         let token = &request.page_token;
         if !token.is_empty() && !position_of(token, &prefix).is_some_and(|it| clear.resume_at(it)) {
             return Err(Failure::page_token());

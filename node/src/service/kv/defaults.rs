@@ -1,7 +1,7 @@
 //! The effect of a keyspace's default level on a request.
 
-use hansa_consistency::request::{Command, Reason, Refusal};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::failure::Failure;
@@ -48,6 +48,6 @@ impl Edge {
                        which level that was; read the key to find out whether the write was \
                        applied, and set an explicit level on writes so that they can be retried";
         let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);
-        Err(Failure::of(self.names().cluster(), refusal))
+        Err(Failure::from_refusal(self.names().cluster(), refusal))
     }
 }

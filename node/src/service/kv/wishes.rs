@@ -13,7 +13,8 @@ use futures_util::stream::FuturesUnordered;
 use hansa_consistency::key::{RegionId, Row};
 use hansa_consistency::quorum::majority_time;
 use hansa_consistency::replica::Status;
-use hansa_consistency::request::{Command, Level, Reply};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Reply};
 use hansa_proto::v1;
 
 use crate::failure::Failure;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::register::fence::{fence_of, is_current};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Ask;
@@ -42,7 +42,7 @@ impl Edge {
         };
         let body = Ask::CompareAndSet(request);
         let mut failure = match self.call_in(id, body, within, self.batch_capacity()).await {
-            Err(failure) if failure.is(Reason::ConditionFailed) => failure,
+            Err(failure) if failure.has_reason(Reason::ConditionFailed) => failure,
             other => return other,
         };
         // The outcome is definite. A slow read must not turn it into a timeout at the client, whose outcome would be unknown.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::request::{Applied, Reason};
+use hansa_consistency::request::Applied;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::time::sleep;
 
@@ -123,7 +124,7 @@ impl Edge {
                 "cannot write this node's audit log: {error}; free disk space on this node, or \
                  send the request to another node"
             );
-            Failure::refused(Reason::StoreFailed, message)
+            Failure::rejected(Reason::StoreFailed, message)
         })
     }
 
@@ -252,7 +253,7 @@ impl Edge {
             )
         })?;
         let (lines, (file, offset_bytes)) = page.map_err(|error| {
-            Failure::refused(
+            Failure::rejected(
                 Reason::StoreFailed,
                 format!("cannot read the audit log: {error}"),
             )

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Answer, Command, Reason};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::driver::plain;
@@ -113,7 +114,7 @@ impl Edge {
                     .await
                 {
                     // Another request changed the document concurrently.
-                    Err(failure) if failure.is(Reason::ConditionFailed) => continue,
+                    Err(failure) if failure.has_reason(Reason::ConditionFailed) => continue,
                     written => drop(written?),
                 }
             }
@@ -124,7 +125,7 @@ impl Edge {
             "`{}` keeps being changed by concurrent requests; nothing was changed, so try again",
             D::KEY
         );
-        Err(Failure::refused(Reason::Overloaded, message))
+        Err(Failure::rejected(Reason::Overloaded, message))
     }
 
     /// Reads the document. Also returns the condition for a compare-and-set that replaces it.

@@ -12,7 +12,8 @@ use futures_util::future::try_join_all;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::limits::VALUE_BYTES_MAX;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Ask;
@@ -90,7 +91,7 @@ macro_rules! decrypt_row {
 }
 
 fn undecryptable() -> Failure {
-    Failure::refused(
+    Failure::rejected(
         Reason::Damaged,
         "the stored value cannot be decrypted because it was not encrypted for this row; \
          overwrite or delete the row",
@@ -98,7 +99,7 @@ fn undecryptable() -> Failure {
 }
 
 fn unreachable(cause: Failure) -> Failure {
-    match cause.is(Reason::Overloaded) {
+    match cause.has_reason(Reason::Overloaded) {
         true => cause,
         false => Failure::key_unreachable(format!(
             "the home regions cannot read or create the data subject's encryption key right now \
@@ -191,7 +192,7 @@ impl Edge {
                 if outcome
                     .as_ref()
                     .err()
-                    .is_none_or(|it| it.is(Reason::Damaged))
+                    .is_none_or(|it| it.has_reason(Reason::Damaged))
                 {
                     unsent.keep();
                 }
@@ -363,7 +364,7 @@ impl Edge {
         let create = Command::CompareAndSet(row.clone(), Expect::Absent, Some(fresh.clone()));
         match self.ask(plain(create, Level::Strong, 0, deadline)).await {
             Ok(_) => key_of(&fresh),
-            Err(lost) if lost.is(Reason::ConditionFailed) => self
+            Err(lost) if lost.has_reason(Reason::ConditionFailed) => self
                 .read_key(row, Level::Strong, deadline)
                 .await?
                 .ok_or(lost),
@@ -427,7 +428,7 @@ impl Edge {
 fn key_of(row: &[u8]) -> Result<Arc<SubjectKey>, Failure> {
     let key = SubjectKey::of(row).map(Arc::new);
     key.ok_or_else(|| {
-        Failure::refused(
+        Failure::rejected(
             Reason::Damaged,
             "the data subject's row does not contain a valid encryption key",
         )

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::request::{Level, Reason};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::time::sleep;
 
@@ -99,7 +100,7 @@ impl Edge {
                        to disk; after a restart, it may use older rules";
         is_durable
             .then_some(())
-            .ok_or_else(|| Failure::refused(Reason::StoreFailed, message))
+            .ok_or_else(|| Failure::rejected(Reason::StoreFailed, message))
     }
 
     pub(crate) async fn access_rules(
@@ -128,7 +129,7 @@ impl Edge {
                     "the access rules were changed concurrently and are now at version {now}; \
                      review them before you try again"
                 );
-                return Err(Failure::refused(Reason::ConditionFailed, message));
+                return Err(Failure::rejected(Reason::ConditionFailed, message));
             }
             self.check_rules_change(&newest, &next)?;
             Ok(next.clone())

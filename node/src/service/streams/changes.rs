@@ -26,7 +26,8 @@ use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowCh
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::{ChangeLevel, Resolved};
-use hansa_consistency::request::{Command, Found, Level, Reason, Refusal};
+use hansa_consistency::request::{Found, Level};
+use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -129,7 +130,7 @@ impl Edge {
                 "this node is already serving the maximum of {CHANGES_CALLS_MAX} change stream \
                  calls; retry later or send the request to another node"
             );
-            Failure::refused(Reason::Overloaded, why)
+            Failure::rejected(Reason::Overloaded, why)
         })?;
         // Without heartbeats, an idle replica does not read its clock, so its stable time would stand still.
         if asked.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
@@ -221,7 +222,7 @@ impl Edge {
         let deadline = self.after(wanted.deadline.saturating_duration_since(Instant::now()));
         let read = self.ask(plain(Command::Get(row.clone()), Level::Strong, 0, deadline));
         let read = read.await?;
-        let mut shown = RowChange::of_read(row, read.answer, &tip.resolved);
+        let mut shown = RowChange::from_read(row, read.answer, &tip.resolved);
         loop {
             let moved = feed.moved.notified();
             wanted.start = Start::Cursor(page.cursor);
@@ -261,7 +262,7 @@ impl Edge {
         {
             let why = "this node does not have all of the requested shards; send the request to \
                        another node";
-            return Err(Failure::refused(Reason::NotHere, why));
+            return Err(Failure::rejected(Reason::NotHere, why));
         }
         if resolved.is_strong {
             self.check_strong_stream(resolved, filter)?;
@@ -302,7 +303,7 @@ impl Edge {
             Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),
             None => refusal,
         };
-        Failure::of(self.names().cluster(), refusal)
+        Failure::from_refusal(self.names().cluster(), refusal)
     }
 
     /// Rejects a request at level strong if this node could miss newly chosen versions. An empty page would tell the reader that
@@ -313,12 +314,12 @@ impl Edge {
             let why = "this node cannot reach a quorum, so it may be missing strong writes and \
                        the last delivered version may be out of date; resume from the same \
                        cursor in another region";
-            return Err(Failure::refused(Reason::QuorumUnreachable, why));
+            return Err(Failure::rejected(Reason::QuorumUnreachable, why));
         }
         if !self.disk_answers() {
             let why = "this node's disk is not responding, so it may be missing strong writes; \
                        resume from the same cursor at another node";
-            return Err(Failure::refused(Reason::StoreFailed, why));
+            return Err(Failure::rejected(Reason::StoreFailed, why));
         }
         Ok(())
     }
@@ -334,7 +335,7 @@ impl Edge {
              read at level eventual",
             nodes.join(", ")
         );
-        Failure::refused(Reason::TooStale, why)
+        Failure::rejected(Reason::TooStale, why)
     }
 
     fn too_old(&self, oldest: Hlc) -> Failure {
@@ -363,7 +364,7 @@ impl Edge {
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
             Ok(page) => Ok(page),
             Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest)),
-            Err(damage) => Err(Failure::refused(
+            Err(damage) => Err(Failure::rejected(
                 Reason::Damaged,
                 format!("{damage}; send the request to another node"),
             )),
@@ -411,7 +412,7 @@ fn is_specific_to_node(failure: &Failure) -> bool {
         Reason::AwaitingReadmission,
         Reason::Damaged,
     ];
-    failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.is(it))
+    failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.has_reason(it))
 }
 
 pub(crate) fn late() -> Failure {

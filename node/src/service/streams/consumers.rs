@@ -25,8 +25,9 @@ use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Scan};
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Answer, Command, Reason, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
 
@@ -289,7 +290,7 @@ impl Edge {
     ) -> Result<bool, Failure> {
         let write = Command::CompareAndSet(row(name)?, expect, stored.map(Stored::encode));
         match self.ask(plain(write, Level::Strong, 0, deadline)).await {
-            Err(failure) if failure.is(Reason::ConditionFailed) => Ok(false),
+            Err(failure) if failure.has_reason(Reason::ConditionFailed) => Ok(false),
             written => written.map(|_| true),
         }
     }
@@ -318,12 +319,12 @@ impl Edge {
         })?;
         let (mut all, mut from) = (Vec::new(), Some(first));
         while let Some(at) = from.take() {
-            let scan = Command::Scan(Scan {
-                keyspace: KeyspaceId::SYSTEM,
-                from: at,
-                to: to.clone(),
-                limit: SCAN_ROWS_MAX,
-            });
+            let scan = Command::Scan(Scan::ascending(
+                KeyspaceId::SYSTEM,
+                at,
+                to.clone(),
+                SCAN_ROWS_MAX,
+            ));
             let page = self.ask(plain(scan, Level::Eventual, 0, deadline)).await?;
             let Answer::Page { rows, next } = page.answer else {
                 return Err(Failure::internal(

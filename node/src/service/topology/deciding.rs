@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use hansa_consistency::configuration::{Change, Configuration, FORMAT_CONFIGURED, Proposal};
-use hansa_consistency::request::{Applied, Reason};
+use hansa_consistency::request::Applied;
+use hansa_consistency::unstable::Reason;
 use tokio::sync::{MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -70,7 +71,7 @@ impl Edge {
         let busy = |_| {
             let message = "this node is busy with other configuration changes; nothing was \
                            changed, so try again";
-            Failure::refused(Reason::Overloaded, message)
+            Failure::rejected(Reason::Overloaded, message)
         };
         let held = timeout_at(deadline, self.topology.change_turn.lock()).await;
         Ok(ChangeTurn {
@@ -85,7 +86,7 @@ impl Edge {
     pub(super) fn check_can_configure(&self) -> Result<(), Failure> {
         let (status, names) = (self.driver.status(), self.names());
         if status.moves.is_removed || self.is_joining() {
-            return Err(Failure::refused(
+            return Err(Failure::rejected(
                 Reason::QuorumUnreachable,
                 "this node is not a member of the cluster; send the request to another node",
             ));
@@ -102,7 +103,7 @@ impl Edge {
                  connection to them",
                 missed.join(", ")
             );
-            return Err(Failure::refused(Reason::QuorumUnreachable, message));
+            return Err(Failure::rejected(Reason::QuorumUnreachable, message));
         }
         match status.may_configure {
             true => Ok(()),
@@ -135,7 +136,7 @@ pub(crate) fn undecided(reason: Reason, why: &str) -> Failure {
     let message = format!(
         "{why}, so the outcome is unknown; check the current configuration or repeat the request"
     );
-    let mut failure = Failure::refused(reason, message);
+    let mut failure = Failure::rejected(reason, message);
     failure.applied = Applied::Maybe;
     failure
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use hansa_consistency::configuration::{Change, Configuration};
-use hansa_consistency::request::{Level, Reason};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 
 use super::deciding::undecided;
@@ -153,5 +154,5 @@ fn changed(version: u64) -> Failure {
         "the default levels were changed concurrently and are now at version {version}; review \
          them before you try again"
     );
-    Failure::refused(Reason::ConditionFailed, message).at("if_version")
+    Failure::rejected(Reason::ConditionFailed, message).at("if_version")
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
 use bytes::Bytes;
-use hansa_consistency::message::Envelope;
+use hansa_consistency::unstable::Envelope;
 use hansa_proto::{FILE_DESCRIPTOR_SET, v1};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage as _, Value};
@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{envelope, messages, number};
-use crate::wire::{envelope_from_wire, envelope_to_wire};
+use crate::wire::{decode_envelope, encode_envelope};
 
 /// The core's types and variants that are converted field by field. The others travel as stored records, which the core tests.
 const CONVERTED: &str = "Envelope Receiver Place Heartbeat Echo Append Run Prefix Statement Snapshot End Readmit Handover \
@@ -106,11 +106,11 @@ fn every_field_of_a_peer_message_survives_the_conversions() {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let descriptor = pool.get_message_by_name("hansa.v1.Envelope").unwrap();
     let encode = |envelope: Envelope| {
-        let bytes = Bytes::from(envelope_to_wire(envelope).encode_to_vec());
+        let bytes = Bytes::from(encode_envelope(envelope).encode_to_vec());
         DynamicMessage::decode(descriptor.clone(), bytes).unwrap()
     };
     let decode =
-        |wire: &DynamicMessage| envelope_from_wire(wire.transcode_to::<v1::Envelope>().unwrap());
+        |wire: &DynamicMessage| decode_envelope(wire.transcode_to::<v1::Envelope>().unwrap());
     let mut random = StdRng::seed_from_u64(1);
     let mut varied = BTreeSet::new();
     let mut was_set: BTreeMap<String, bool> = BTreeMap::new();

@@ -43,8 +43,7 @@ impl DamagedRows {
 }
 
 impl Replica {
-    /// Reports that the caller found the record of a row damaged, outside of a step. The replica fetches the row from a peer.
-    pub fn report_damaged_row(&mut self, row: Row) {
+    pub(crate) fn on_damaged_row(&mut self, row: Row) {
         self.maintenance
             .repairs
             .damaged

@@ -25,11 +25,11 @@ use crate::configuration::{
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, PROPOSED_FOR_MS, STAGE_TURN_MS};
-use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
+use crate::unstable::Message;
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;

@@ -20,10 +20,10 @@ use crate::configuration::{Chain, Configuration, Moves, may_follow, purges, same
 use crate::effect::Note;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
-use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::topology::Topology;
+use crate::unstable::{Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;

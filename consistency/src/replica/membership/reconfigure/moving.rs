@@ -30,8 +30,9 @@ use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::replica::stored::{delete_after, read_meta, read_named};
 use crate::replica::{Replica, Timer};
-use crate::request::{Level, Request};
+use crate::request::Level;
 use crate::topology::Topology;
+use crate::unstable::Request;
 
 /// The families in which a shard has records, in the order in which they are deleted.
 const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];

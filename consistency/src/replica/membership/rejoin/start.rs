@@ -41,12 +41,13 @@ use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::{REPLICA_SILENT_MS, START_ANSWERED_MS};
-use crate::message::{Message, Seen};
+use crate::message::Seen;
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
-use crate::request::{Level, Request};
+use crate::request::Level;
 use crate::topology::Topology;
+use crate::unstable::{Message, Request};
 use crate::version::ShardEpoch;
 
 use crate::replica::internal_events::InternalEvent;

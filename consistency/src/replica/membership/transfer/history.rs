@@ -13,10 +13,10 @@ use std::time::Duration;
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
 use crate::limits::TRANSFER_AGAIN_MS;
-use crate::message::{Fetch, HistoryPage, HistoryRequest, HistoryRun, Page};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
+use crate::unstable::{History, HistoryPage, HistoryRequest, HistoryRun, Message};
 
 /// The progress of the history copies in the current rebalancing. After a restart, the node queries the old replicas again, but
 /// requests only the entries that are still missing.
@@ -154,17 +154,25 @@ impl Replica {
             retry_at: now + Duration::from_millis(TRANSFER_AGAIN_MS),
         };
         self.membership.moving.history.requests.insert(shard, open);
-        self.send(turn, peer, request.to_message(shard));
+        self.send(
+            turn,
+            peer,
+            Message::History(History::Request(shard, request)),
+        );
     }
 
-    pub(super) fn on_history_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: &Page) {
-        let shard = page.shard;
+    pub(crate) fn on_history_page(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        shard: ShardId,
+        page: HistoryPage,
+    ) {
         let copies = &mut self.membership.moving.history;
         let open = copies.requests.get(&shard).map(|it| (it.peer, it.round));
-        let Some(page) = HistoryPage::from_page(page).filter(|it| open == Some((from, it.round)))
-        else {
+        if open != Some((from, page.round)) {
             return;
-        };
+        }
         copies.requests.remove(&shard);
         if page.runs.is_empty() {
             copies.exhausted.entry(shard).or_default().insert(from);
@@ -188,20 +196,25 @@ impl Replica {
 /// The old replica's side.
 impl Replica {
     /// Replies with a page, unless this node's own history may be incomplete for now. The requester then repeats the request.
-    pub(super) fn on_history_request(&mut self, turn: &mut Turn<'_>, from: NodeId, fetch: &Fetch) {
-        let shard = fetch.shard;
+    pub(crate) fn on_history_request(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: NodeId,
+        shard: ShardId,
+        request: &HistoryRequest,
+    ) {
         let held = self.shards.get(&shard);
         let may_reply = held.is_some_and(|it| it.holders().contains(from))
             && self.votes()
             && !self.lacks_history(shard);
-        let Some(request) = HistoryRequest::from_fetch(fetch).filter(|_| may_reply) else {
+        if !may_reply {
             return;
-        };
+        }
         let page = HistoryPage {
             round: request.round,
             horizons: self.horizons_of(shard),
-            runs: self.read_history(turn, shard, &request),
+            runs: self.read_history(turn, shard, request),
         };
-        self.send(turn, from, page.to_message(shard));
+        self.send(turn, from, Message::History(History::Page(shard, page)));
     }
 }

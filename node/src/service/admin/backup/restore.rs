@@ -13,8 +13,9 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::{Bundle, Expect};
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Request};
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, ValueType};
+use hansa_consistency::unstable::{Answer, Command, Reason, Request};
 use hansa_consistency::value::{Restorer, State};
 use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
@@ -229,7 +230,7 @@ impl Edge {
             let swap = Command::CompareAndSet(row.clone(), expect, Some(request.next.clone()));
             record = match self.ask(plain(swap, Level::Strong, 0, deadline)).await {
                 Ok(_) => request.next.clone(),
-                Err(lost) if lost.is(Reason::ConditionFailed) => {
+                Err(lost) if lost.has_reason(Reason::ConditionFailed) => {
                     self.read_progress(&row, deadline).await?
                 }
                 Err(failure) => return Err(failure),
@@ -363,7 +364,9 @@ impl Edge {
         let (found, etag) = match self.ask(read).await.map(|it| it.answer) {
             Ok(Answer::Read { found, etag, .. }) => (found, etag),
             Ok(_) => return Err(Failure::internal("a read returned no row")),
-            Err(failure) if failure.is(Reason::Overflow) => return Ok(UndoOutcome::Irreversible),
+            Err(failure) if failure.has_reason(Reason::Overflow) => {
+                return Ok(UndoOutcome::Irreversible);
+            }
             Err(failure) => return Err(failure),
         };
         if !is_unchanged_since(&after, &found, &etag, now) {
@@ -417,7 +420,7 @@ impl Edge {
         let take = Command::Increment(row, old - new);
         match self.ask(plain(take, Level::Eventual, 0, to.deadline)).await {
             Ok(_) => Ok(UndoOutcome::PutBack),
-            Err(failure) if failure.is(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
+            Err(failure) if failure.has_reason(Reason::BelowZero) => Ok(UndoOutcome::WrittenLater),
             Err(failure) => Err(failure),
         }
     }
@@ -432,7 +435,7 @@ impl Edge {
             ..plain(acquire, Level::Strong, 0, deadline)
         };
         match self.ask(acquire).await {
-            Err(held) if held.is(Reason::ConditionFailed) => Err(Failure::refused(
+            Err(held) if held.has_reason(Reason::ConditionFailed) => Err(Failure::rejected(
                 Reason::Overloaded,
                 "another undo is lowering the same quota; retry in a minute",
             )),

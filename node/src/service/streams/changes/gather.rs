@@ -14,8 +14,8 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::request::Reason;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_client::PeerClient;
@@ -84,7 +84,7 @@ struct Gathering<'a> {
 }
 
 fn not_here(why: &str) -> Failure {
-    Failure::refused(
+    Failure::rejected(
         Reason::NotHere,
         format!("{why}; send the request to another node"),
     )
@@ -109,10 +109,10 @@ impl Edge {
                 "this node is already gathering changes from other nodes for the maximum of \
                  {GATHERED_CALLS_MAX} calls; retry later or send the request to another node"
             );
-            Failure::refused(Reason::Overloaded, why)
+            Failure::rejected(Reason::Overloaded, why)
         })?;
         let mut failed = BTreeSet::new();
-        let mut last = if local.is(Reason::NotHere) {
+        let mut last = if local.has_reason(Reason::NotHere) {
             not_here("some of the requested shards have no reachable replica in this region")
         } else {
             failed.insert(self.node);
@@ -150,7 +150,7 @@ impl Edge {
                 Err((None, failure)) => return Err(failure),
                 Err((Some(node), failure)) => {
                     failed.insert(node);
-                    may_be_handover |= failure.is(Reason::NotHere)
+                    may_be_handover |= failure.has_reason(Reason::NotHere)
                         && (is_rebalancing || self.names().under_way().is_some());
                     // Keep the error about the old cursor. Otherwise the error of a node that is down would hide it.
                     if !last.is_cursor_too_old() {

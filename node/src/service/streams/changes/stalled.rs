@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::changes::Page;
 use hansa_consistency::replica::ChangeLevel;
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 
 use super::Start;
 use super::wire::ReplyOptions;
@@ -53,7 +53,9 @@ fn is_stalled(start: &Start, outcome: Result<&Page, &Failure>, now_ms: u64) -> b
             age > CHANGES_STALLED_AFTER
                 && match outcome {
                     Ok(page) => page.cursor == *cursor,
-                    Err(failure) => STALLING_REASONS.into_iter().any(|it| failure.is(it)),
+                    Err(failure) => STALLING_REASONS
+                        .into_iter()
+                        .any(|it| failure.has_reason(it)),
                 }
         }
         // A watch restarts when a page reports lost writes. If its first page does, the watch delivers nothing.
@@ -100,7 +102,7 @@ mod tests {
             (5_000, Reason::NotHere, false),
             (61_000, Reason::ShuttingDown, false),
         ] {
-            let (start, failure) = (Start::Cursor(cursor(age_ms)), Failure::refused(reason, ""));
+            let (start, failure) = (Start::Cursor(cursor(age_ms)), Failure::rejected(reason, ""));
             assert_eq!(is_stalled(&start, Err(&failure), NOW_MS), expected);
         }
     }

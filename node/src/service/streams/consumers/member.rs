@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::{select_all, try_join_all};
 use hansa_consistency::limits::DEADLINE_DEFAULT_MS;
-use hansa_consistency::request::Reason;
 use hansa_consistency::session::{Context, SessionToken};
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -126,14 +126,14 @@ async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> 
 /// Converts the failure that ended a member into the error for its workers.
 fn for_workers(mut failure: Failure, name: &str, is_rebalancing: bool) -> Failure {
     // Workers stop at both of these errors, but neither is permanent here.
-    if failure.is(Reason::UnknownOutcome) {
+    if failure.has_reason(Reason::UnknownOutcome) {
         let why = "this node could not confirm its lease on the consumer; pull again";
-        return Failure::refused(Reason::QuorumUnreachable, why);
+        return Failure::rejected(Reason::QuorumUnreachable, why);
     }
     if failure.is_cursor_too_old() && is_rebalancing {
         let why = "this node does not have the change history for the consumer's position while \
                    shards are being rebalanced; pull again, or send the request to another node";
-        return Failure::refused(Reason::NotHere, why);
+        return Failure::rejected(Reason::NotHere, why);
     }
     if failure.reason.starts_with("CURSOR_") {
         failure.message += &format!(
@@ -153,7 +153,7 @@ fn passes(failure: &Failure) -> bool {
         Reason::QuorumUnreachable,
         Reason::DeadlineExceeded,
     ];
-    passing.into_iter().any(|it| failure.is(it))
+    passing.into_iter().any(|it| failure.has_reason(it))
 }
 
 impl Edge {
@@ -205,7 +205,7 @@ impl Edge {
         };
         member.send_modify(|it| it.lease_until = Duration::ZERO);
         // If this fails, the lease expires.
-        if !matches!(&outcome, Err(it) if it.is(Reason::QuorumUnreachable)) {
+        if !matches!(&outcome, Err(it) if it.has_reason(Reason::QuorumUnreachable)) {
             let _ = self.save(name, member, run, false).await;
         }
         outcome
@@ -330,7 +330,9 @@ impl Edge {
                     continue;
                 }
                 // Rebalancing causes this for a moment. Ending the member would redeliver all unacknowledged changes.
-                Err(failure) if failure.is(Reason::NotHere) && misses < NOT_HERE_RETRIES => {
+                Err(failure)
+                    if failure.has_reason(Reason::NotHere) && misses < NOT_HERE_RETRIES =>
+                {
                     misses += 1;
                     sleep(CONSUMER_SAVED_EVERY).await;
                     continue;

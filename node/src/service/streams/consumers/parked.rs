@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::request::{Answer, Command, Found, Level};
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::{Context, SessionToken};
+use hansa_consistency::unstable::{Answer, Command};
 use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::sleep;

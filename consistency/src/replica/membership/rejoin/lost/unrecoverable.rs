@@ -18,10 +18,11 @@ use crate::replica::Replica;
 use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
-use crate::request::{Level, Reason, Refusal, Request};
+use crate::request::Level;
+use crate::unstable::{Reason, Refusal, Request};
 use crate::version::Origin;
 
-/// The message of the [`Reason::Damaged`] refusal for a shard whose only voter lost its data.
+/// The message of the error for a shard whose only voter lost its data. It is part of the peer protocol, and must not change.
 pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
     replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
 
@@ -59,7 +60,7 @@ impl UnrecoverableShards {
 }
 
 fn keyspace_lost() -> Refusal {
-    Refusal::not_applied(Reason::Damaged, KEYSPACE_LOST)
+    Refusal::not_applied(Reason::KeyspaceLost, KEYSPACE_LOST)
 }
 
 impl Replica {

@@ -12,10 +12,11 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan};
+use super::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::key::{Row, prefix_end};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, SCAN_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
+use crate::request::{Applied, Found, Level};
 use crate::session::Context;
 use crate::topology::ValueType;
 
@@ -24,7 +25,6 @@ const STRONG_PAGE_ROWS: usize = 100;
 
 /// A request that deletes some rows of one page.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Deletion {
     /// The request to send.
     pub request: Request,
@@ -129,12 +129,8 @@ impl Clear {
         let (command, level) = match self.value_type {
             ValueType::Bundle => (Command::Get(self.key.clone()), self.template.level),
             _ => {
-                let scan = Scan {
-                    keyspace: self.key.shard().keyspace,
-                    from,
-                    to: self.end.clone(),
-                    limit: self.page_rows,
-                };
+                let keyspace = self.key.shard().keyspace;
+                let scan = Scan::ascending(keyspace, from, self.end.clone(), self.page_rows);
                 (Command::Scan(scan), self.template.level.min(Level::Session))
             }
         };

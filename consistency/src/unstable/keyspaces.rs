@@ -2,10 +2,10 @@
 //!
 //! The matches in this file have no wildcard, so a new message does not compile until it is classified here.
 
-use super::{Message, Repair};
 use crate::key::{KeyspaceId, Row};
-use crate::request::{Answer, Command, Reply};
+use crate::message::Repair;
 use crate::roster::Decree;
+use crate::unstable::{Answer, Command, Message, Reply};
 
 type KeyspaceVisitor<'a> = dyn FnMut(KeyspaceId) + 'a;
 
@@ -23,6 +23,7 @@ impl Message {
             Message::Readmit(it) => each(it.shard.keyspace),
             Message::Handover(it) => each(it.shard.keyspace),
             Message::Transfer(it) => each(it.shard().keyspace),
+            Message::History(it) => each(it.shard().keyspace),
             Message::Pull { shard, .. } | Message::Entries { shard, .. } => each(shard.keyspace),
             Message::Prepare { vote, .. }
             | Message::Promised { vote, .. }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::configuration::{Configuration, Proposal};
-use crate::key::{NodeId, OpId, RegionId, ShardId};
-use crate::message::Envelope;
-use crate::request::Request;
+use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
+use crate::replica::{BackgroundTask, BatchSizes};
+use crate::unstable::{Envelope, Request};
 use crate::version::ShardEpoch;
 
-/// An input of [`crate::replica::Replica::step`].
+/// An input of [`crate::replica::Replica::handle`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The replica was opened. This is the first event after every startup.
@@ -32,8 +32,20 @@ pub enum Event {
     LinkUp(NodeId),
     /// The connection to a peer was lost.
     LinkDown(NodeId),
-    /// The time requested by the last [`crate::effect::Effect::Wake`] has arrived.
+    /// The time requested by the last [`crate::unstable::Effect::Wake`] has arrived.
     Tick,
+    /// Run a task that an earlier step returned. The result is the same as that of a late timer.
+    Task(BackgroundTask),
+    /// The caller closes the open batch. The replica returns the last writes of the batch: the log positions and the store sequence,
+    /// which nearly every step changes. A batch without them corrupts the store.
+    EndBatch,
+    /// Reject forwarded requests from now on, so that peers send them to other replicas. Requests in progress continue, and the replica
+    /// still replicates and votes.
+    BeginShutdown,
+    /// The caller found the record of a row damaged. The replica fetches the row from a peer.
+    DamagedRow(Row),
+    /// Replace the sizes of steps, messages and tables. The nodes of a cluster may use different sizes. Only tests send this event.
+    Resize(Box<BatchSizes>),
     /// Compare all rows with those of every peer now.
     Repair {
         /// Whether to repair the rows that differ. Otherwise they are only counted.
@@ -45,7 +57,7 @@ pub enum Event {
     /// responding.
     Evict(RegionId),
     /// The late writes of an outdated store have been merged, or there were none. See
-    /// [`Effect::Outdated`](crate::effect::Effect::Outdated).
+    /// [`Effect::Outdated`](crate::unstable::Effect::Outdated).
     LateMerged,
     /// Every node has reported that it can read this stored format. This node's store permanently switches to the
     /// format.

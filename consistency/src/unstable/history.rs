@@ -1,22 +1,32 @@
 //! Messages that copy a shard's change history to a new replica: see `replica/membership/transfer/history.rs`.
 //!
-//! The released message enums cannot gain variants, so these messages are sent inside [`Transfer`]. They use a round number that no
-//! other transfer uses, and their encoding takes the place of the storage key. Only nodes that read format 3 understand them.
+//! On the wire, format 3 has no message of their own for them. They are encoded as a [`Transfer`] with a round number that no other
+//! transfer uses, and their contents take the place of the storage key. Only this file knows that encoding.
 
 use bytes::Bytes;
 
-use super::{Fetch, Message, Need, Page, Prefix, Transfer, Votes};
+use super::Message;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::ShardId;
+use crate::message::{Fetch, Need, Page, Prefix, Transfer, Votes};
 use crate::version::{Origin, Seq, ShardEpoch};
 
-/// The round number of a [`Fetch`] or [`Page`] that carries a history message.
-pub(crate) const HISTORY_ROUND: u64 = 0;
+/// The round number of a [`Fetch`] or [`Page`] that encodes a history message.
+const HISTORY_ROUND: u64 = 0;
+
+/// A message about the change history of a shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum History {
+    /// A new replica requests older entries.
+    Request(ShardId, HistoryRequest),
+    /// The reply.
+    Page(ShardId, HistoryPage),
+}
 
 /// A request for the entries that precede the requester's change history.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct HistoryRequest {
+pub struct HistoryRequest {
     /// Repeated by the reply.
     pub(crate) round: u64,
     /// The requester does not want entries with this timestamp or an older one.
@@ -39,7 +49,7 @@ pub(crate) struct HistoryRun {
 
 /// The reply to a [`HistoryRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct HistoryPage {
+pub struct HistoryPage {
     /// The round of the request.
     pub(crate) round: u64,
     /// The sender's horizons for the cluster and for the shard: see `replica/logs/history/horizon.rs`.
@@ -48,32 +58,49 @@ pub(crate) struct HistoryPage {
     pub(crate) runs: Vec<HistoryRun>,
 }
 
-impl HistoryRequest {
-    pub(crate) fn to_message(&self, shard: ShardId) -> Message {
-        Message::Transfer(Transfer::Fetch(Fetch {
-            shard,
-            round: HISTORY_ROUND,
-            need: Need::Rows,
-            votes: Votes::None,
-            after: self.to_record(),
-        }))
+impl History {
+    /// The shard whose history is copied.
+    pub fn shard(&self) -> ShardId {
+        match self {
+            History::Request(shard, _) | History::Page(shard, _) => *shard,
+        }
     }
 
-    pub(crate) fn from_fetch(fetch: &Fetch) -> Option<HistoryRequest> {
-        HistoryRequest::from_record(&fetch.after).ok()
+    /// The encoded form of this message. [`Message::from_transfer`] decodes it.
+    pub fn to_transfer(&self) -> Transfer {
+        match self {
+            History::Request(shard, request) => Transfer::Fetch(Fetch {
+                shard: *shard,
+                round: HISTORY_ROUND,
+                need: Need::Rows,
+                votes: Votes::None,
+                after: request.to_record(),
+            }),
+            History::Page(shard, page) => Transfer::Page(Page {
+                next: Some(page.to_record()),
+                ..Page::empty(*shard, HISTORY_ROUND, ShardEpoch::default())
+            }),
+        }
     }
 }
 
-impl HistoryPage {
-    pub(crate) fn to_message(&self, shard: ShardId) -> Message {
-        Message::Transfer(Transfer::Page(Page {
-            next: Some(self.to_record()),
-            ..Page::empty(shard, HISTORY_ROUND, ShardEpoch::default())
-        }))
-    }
-
-    pub(crate) fn from_page(page: &Page) -> Option<HistoryPage> {
-        HistoryPage::from_record(page.next.as_ref()?).ok()
+impl Message {
+    /// The message that a received transfer stands for.
+    ///
+    /// # Errors
+    /// Fails if the transfer encodes a malformed history message.
+    pub fn from_transfer(transfer: Transfer) -> Decoded<Message> {
+        Ok(match transfer {
+            Transfer::Fetch(fetch) if fetch.round == HISTORY_ROUND => {
+                let request = HistoryRequest::from_record(&fetch.after)?;
+                Message::History(History::Request(fetch.shard, request))
+            }
+            Transfer::Page(page) if page.round == HISTORY_ROUND => {
+                let history = HistoryPage::from_record(&page.next.unwrap_or_default())?;
+                Message::History(History::Page(page.shard, history))
+            }
+            other => Message::Transfer(other),
+        })
     }
 }
 

@@ -1,11 +1,12 @@
 //! Classifies each peer message by the state that must be durable before the message leaves.
 //!
-//! The replica in memory is ahead of the disk by the groups in flight. A message built from memory can therefore
+//! The replica in memory is ahead of the disk by the batches in flight. A message built from memory can therefore
 //! *claim* state that a crash would lose, even if its own step wrote nothing and read no pending write.
-//! `driver/claim/kinds.rs` tests the classification.
+//! `claim/kinds.rs` tests the classification.
 
-use hansa_consistency::message::{Message, Transfer};
-use hansa_consistency::request::{Answer, Level, Refusal, Reply};
+use crate::message::Transfer;
+use crate::request::Level;
+use crate::unstable::{Answer, History, Message, Refusal, Reply};
 
 /// The state that must be durable before a message leaves, provided that its step wrote nothing and read no
 /// pending write.
@@ -25,15 +26,15 @@ pub(super) enum Claim {
 /// Classifies a message. The match has no wildcard arm, so every new kind of message needs a decision.
 pub(super) fn claim(message: &Message) -> Claim {
     match message {
-        Message::Read { .. }
-        | Message::Pull { .. }
+        Message::Pull { .. }
         | Message::ExchangeRequest { .. }
         | Message::Forward { .. }
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
         // This step read the conflicting ballot from the store.
         | Message::Nack { .. } => Claim::Nothing,
-        Message::Prepare { .. } | Message::Accept { .. } | Message::Readmit(_) => Claim::Clock,
+        // These name the write that they depend on, and usually leave early for that reason. Otherwise it may be any write.
+        Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Claim::Stored,
         // A relayed message depends only on the store of its original sender.
         Message::Relayed(_) => Claim::Nothing,
         Message::Append(_)
@@ -52,7 +53,8 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
         // After a data loss, a fetch carries a ballot and an epoch.
-        Message::Transfer(Transfer::Fetch(_)) => Claim::Clock,
+        Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Claim::Clock,
+        Message::History(History::Request(..)) => Claim::Nothing,
         Message::Seal(word) if !word.is_vote() => Claim::Stored,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
@@ -70,6 +72,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::ReadAnswer { .. }
         | Message::Handover(_)
         | Message::Transfer(Transfer::Page(_))
+        | Message::History(History::Page(..))
         | Message::Collected(_) => Claim::Vote,
     }
 }
@@ -90,17 +93,17 @@ fn outcome(result: &Result<Reply, Refusal>) -> Claim {
 mod kinds;
 #[cfg(test)]
 mod tests {
-    use hansa_consistency::clock::Hlc;
-    use hansa_consistency::key::{KeyspaceId, Row};
-    use hansa_consistency::message::Vote;
-    use hansa_consistency::request::{Found, Receipt};
-    use hansa_consistency::session::Context;
-    use hansa_consistency::version::{Ballot, ShardEpoch};
+    use crate::clock::Hlc;
+    use crate::key::{KeyspaceId, Row};
+    use crate::message::Vote;
+    use crate::request::{Found, Receipt};
+    use crate::session::Context;
+    use crate::version::{Ballot, ShardEpoch};
 
     use super::*;
 
     #[test]
-    fn reads_claim_nothing_prepares_claim_the_clock_and_acceptances_are_votes() {
+    fn register_requests_claim_the_store_and_acceptances_are_votes() {
         let vote = Vote {
             row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
             epoch: ShardEpoch::default(),
@@ -111,12 +114,12 @@ mod tests {
             vote: vote.clone(),
             have: ballot,
         };
-        assert_eq!(claim(&read), Claim::Nothing);
+        assert_eq!(claim(&read), Claim::Stored);
         let prepare = Message::Prepare {
             vote: vote.clone(),
             ballot,
         };
-        assert_eq!(claim(&prepare), Claim::Clock);
+        assert_eq!(claim(&prepare), Claim::Stored);
         let accepted = Message::Accepted {
             vote,
             ballot,

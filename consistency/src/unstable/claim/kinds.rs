@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::Chain;
-use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
-use hansa_consistency::message::{
-    Append, Delegate, Delegated, Envelope, Handover, Heartbeat, Message, Page, Readmit, Repair,
-    Run, SealStep, Sealing, Snapshot, Transfer, Vote,
+use crate::clock::Hlc;
+use crate::configuration::Chain;
+use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
+use crate::message::{
+    Append, Delegate, Delegated, Handover, Heartbeat, Page, Readmit, Repair, Run, SealStep,
+    Sealing, Snapshot, Transfer, Vote,
 };
-use hansa_consistency::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
-use hansa_consistency::request::{Command, Level, Reason, Refusal, Request};
-use hansa_consistency::roster::Decree;
-use hansa_consistency::tombstone::{Collect, Collected, Step};
-use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
+use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
+use crate::request::Level;
+use crate::roster::Decree;
+use crate::tombstone::{Collect, Collected, Step};
+use crate::unstable::{Command, Envelope, Message, Reason, Refusal, Request};
+use crate::version::{Ballot, Origin, ShardEpoch};
+use bytes::Bytes;
 
 use super::{Claim, claim};
 

@@ -1,0 +1,83 @@
+//! Predicts the reads of a read-only function by running it, so that the prediction cannot differ from the step.
+
+use std::cell::RefCell;
+use std::ops::{ControlFlow, RangeInclusive};
+
+use bytes::Bytes;
+
+use crate::key::Order;
+use crate::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
+
+/// A reader that requests each record from a [`Prefetcher`]. A record that is not in memory yet reads as absent, and ends a scan.
+pub(super) struct PrefetchReader<'a> {
+    reads: RefCell<&'a mut dyn Prefetcher>,
+    /// The number of records in the first and in the largest request of a scan.
+    records: RangeInclusive<usize>,
+    /// The byte limit of each request.
+    bytes: usize,
+}
+
+impl<'a> PrefetchReader<'a> {
+    pub(super) fn new(
+        reads: &'a mut dyn Prefetcher,
+        records: RangeInclusive<usize>,
+        bytes: usize,
+    ) -> PrefetchReader<'a> {
+        PrefetchReader {
+            reads: RefCell::new(reads),
+            records,
+            bytes,
+        }
+    }
+}
+
+impl Reader for PrefetchReader<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
+        Ok(self
+            .reads
+            .borrow_mut()
+            .get(family, &Bytes::copy_from_slice(key)))
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        self.scan_ordered(family, from, to, Order::Ascending, visit)
+    }
+
+    /// Requests ever larger parts of the range until `visit` breaks. `visit` must not read from this reader.
+    fn scan_ordered(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Bytes) -> ControlFlow<()>,
+    ) -> Result<(), Damaged> {
+        let (from, to) = (Bytes::copy_from_slice(from), to.map(Bytes::copy_from_slice));
+        let mut range =
+            ScanRange::new(family, from, to, *self.records.start(), self.bytes).with_order(order);
+        while range.to.as_ref().is_none_or(|to| range.from < *to) {
+            let mut is_done = false;
+            let prefetched = self
+                .reads
+                .borrow_mut()
+                .scan(range.clone(), &mut |key, value| {
+                    is_done = is_done || visit(key, value.clone()).is_break();
+                });
+            match prefetched {
+                Prefetched::Until(next) if !is_done && order.is_descending() => {
+                    range.to = Some(next)
+                }
+                Prefetched::Until(next) if !is_done => range.from = next,
+                _ => break,
+            }
+            range.records = range.records.saturating_mul(4).min(*self.records.end());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,33 @@
+//! The interface between the core and the other crates of Hansa. It is not covered by the compatibility promise, so its types can
+//! gain variants and fields.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `request.rs`, `refusal.rs` | Client requests, replies and errors |
+//! | `message.rs`, `history.rs` | Messages between nodes |
+//! | `event.rs`, `effect.rs` | The inputs and outputs of a step |
+//! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
+//! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
+//! | `clear.rs` | Deleting a range of rows with ordinary requests |
+//!
+//! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
+
+mod claim;
+pub mod clear;
+mod durability;
+mod effect;
+mod event;
+mod history;
+mod keyspaces;
+mod message;
+mod refusal;
+mod request;
+
+pub use durability::{BatchSequence, DiskProgress, EarlyRelease};
+pub use effect::Effect;
+pub use event::Event;
+pub(crate) use history::HistoryRun;
+pub use history::{History, HistoryPage, HistoryRequest};
+pub use message::{Envelope, Message};
+pub use refusal::{Reason, Refusal};
+pub use request::{Answer, Command, Reply, Request, Scan};

@@ -1,0 +1,71 @@
+//! The outputs of a step. The caller executes them in order, and holds back messages and replies as `durability.rs` requires.
+
+use std::time::Duration;
+
+use crate::effect::Note;
+use crate::eviction::Eviction;
+use crate::key::{NodeId, OpId, ShardId};
+use crate::port::Write;
+use crate::replica::BackgroundTask;
+use crate::unstable::{Envelope, Refusal, Reply};
+use crate::version::{Origin, Seq};
+
+/// An output of [`crate::replica::Replica::handle`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Apply these writes atomically.
+    Persist(Vec<Write>),
+    /// The store sequence after this step's writes. The driver must sync it to the sequence file before any vote
+    /// (`envelope.message.is_vote()`) of the same group commit leaves the node.
+    StoreSequence {
+        /// The sequence.
+        sequence: u64,
+        /// Whether this step counted a vote that is among its own writes. If so, the sequence must be synced before any
+        /// message or reply of this step leaves the node.
+        counted: bool,
+    },
+    /// Send a message to a peer. The driver may drop it if the link is down. A message to this node returns as an
+    /// event.
+    Send {
+        /// The recipient.
+        to: NodeId,
+        /// The message.
+        envelope: Envelope,
+    },
+    /// Reply to a client.
+    Reply {
+        /// The ID of the request.
+        id: OpId,
+        /// The outcome.
+        result: Result<Reply, Refusal>,
+        /// Whether the reply must wait until earlier writes are durable. It is false for a read that depends on no log
+        /// entry and no vote of its own step. Such a reply must still wait if the step read a pending row.
+        waits: bool,
+    },
+    /// Once this step's writes are durable, the core never again reads the entries of this log up to `upto`. The store
+    /// may drop them at any time, or keep them. The effect is repeated after every startup.
+    ///
+    /// A later effect for the same log replaces an earlier one. When a shard leaves the node, `upto` is 0, because the
+    /// shard may return with its history.
+    Dispensable {
+        /// The shard.
+        shard: ShardId,
+        /// The origin of the log.
+        origin: Origin,
+        /// The last entry that may be dropped.
+        upto: Seq,
+    },
+    /// The whole store is outdated, because the region was evicted. The effect is repeated with each heartbeat until
+    /// the replica is reopened.
+    ///
+    /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only
+    /// the records in [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old
+    /// store's writes since `known`, and then send [`LateMerged`](crate::unstable::Event::LateMerged).
+    Outdated(Eviction),
+    /// Send [`crate::unstable::Event::Tick`] at this monotonic time or earlier. Replaces any earlier wake-up time.
+    Wake(Duration),
+    /// Send [`Event::Task`](super::Event::Task) soon. A timer that scans the store is due, and would delay this step.
+    Task(BackgroundTask),
+    /// Count a rare event under this name. A note never contains keys or values.
+    Note(Note),
+}

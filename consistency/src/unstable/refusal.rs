@@ -1,0 +1,188 @@
+//! The errors with which a replica rejects a request.
+
+use bytes::Bytes;
+
+use crate::replica::KEYSPACE_LOST;
+use crate::request::Applied;
+use crate::session::Context;
+
+/// The reason for an error. The names are stable, because clients branch on them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
+pub enum Reason {
+    /// The keyspace is not in the topology.
+    UnknownKeyspace,
+    /// The keyspace's value type does not support the command.
+    WrongType,
+    /// The command is not supported at this level.
+    LevelNotSupported,
+    /// The keyspace accepts only strong writes.
+    StrongOnly,
+    /// A field is out of its bounds.
+    Invalid,
+    /// The counter would overflow.
+    Overflow,
+    /// The decrement exceeds the remaining amount of a quota.
+    BelowZero,
+    /// The quota is large enough, but unreachable nodes hold the shares that are needed.
+    SharesUnreachable,
+    /// The row has the maximum number of concurrent values.
+    TooManySiblings,
+    /// The registers of a bundle would exceed their total size limit.
+    BundleFull,
+    /// The compare-and-set's condition did not hold.
+    ConditionFailed,
+    /// No quorum is reachable from here.
+    QuorumUnreachable,
+    /// The replica could not obtain the writes that the session has seen in time.
+    SessionUnavailable,
+    /// The answer would be staler than the read permits.
+    TooStale,
+    /// Writes that the session has seen may have been lost with a disk. Reported once: the error contains a context
+    /// with which the session can continue.
+    SessionLost,
+    /// The deadline passed.
+    DeadlineExceeded,
+    /// The outcome is unknown, because the request ID is too old or another node handled the first attempt.
+    UnknownOutcome,
+    /// Too many requests are already waiting.
+    Overloaded,
+    /// This node has reached its limit of writes that other replicas have not received.
+    BacklogFull,
+    /// This node is recovering lost data, and does not accept writes.
+    AwaitingReadmission,
+    /// This node's clock is out of bounds.
+    ClockOutOfBounds,
+    /// The row's stored record is damaged here.
+    Damaged,
+    /// The only voting replica of the shard lost its data. Clients see this reason under the name of `Damaged`.
+    KeyspaceLost,
+    /// This node has no replica of the key, and cannot reach one.
+    NotHere,
+    /// This node's disk is full or failed.
+    StoreFailed,
+    /// This node is stopping.
+    ShuttingDown,
+}
+
+impl Reason {
+    /// One variant for each name that clients see. The error reference documents them.
+    pub const ALL: [Reason; 25] = [
+        Reason::UnknownKeyspace,
+        Reason::WrongType,
+        Reason::LevelNotSupported,
+        Reason::StrongOnly,
+        Reason::Invalid,
+        Reason::Overflow,
+        Reason::BelowZero,
+        Reason::SharesUnreachable,
+        Reason::TooManySiblings,
+        Reason::BundleFull,
+        Reason::ConditionFailed,
+        Reason::QuorumUnreachable,
+        Reason::SessionUnavailable,
+        Reason::TooStale,
+        Reason::SessionLost,
+        Reason::DeadlineExceeded,
+        Reason::UnknownOutcome,
+        Reason::Overloaded,
+        Reason::BacklogFull,
+        Reason::AwaitingReadmission,
+        Reason::ClockOutOfBounds,
+        Reason::Damaged,
+        Reason::NotHere,
+        Reason::StoreFailed,
+        Reason::ShuttingDown,
+    ];
+
+    /// Whether a [`Command::Merge`](super::Command::Merge) that failed for this reason may succeed later. The task that merges late writes
+    /// retries such a merge.
+    pub fn may_pass_for_merge(self) -> bool {
+        matches!(
+            self,
+            Reason::Overloaded
+                | Reason::BacklogFull
+                | Reason::DeadlineExceeded
+                | Reason::AwaitingReadmission
+                | Reason::ClockOutOfBounds
+                | Reason::StoreFailed
+                | Reason::ShuttingDown
+        )
+    }
+
+    /// The reason of an error that another node reported with this name and message. Format 3 marks a lost keyspace only by its
+    /// message.
+    pub fn decode(name: &str, message: &str) -> Option<Reason> {
+        match Reason::ALL.into_iter().find(|it| it.name() == name)? {
+            Reason::Damaged if message == KEYSPACE_LOST => Some(Reason::KeyspaceLost),
+            reason => Some(reason),
+        }
+    }
+
+    /// The stable name clients see.
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::UnknownKeyspace => "UNKNOWN_KEYSPACE",
+            Reason::WrongType => "WRONG_TYPE",
+            Reason::LevelNotSupported => "LEVEL_NOT_SUPPORTED",
+            Reason::StrongOnly => "STRONG_ONLY",
+            Reason::Invalid => "INVALID",
+            Reason::Overflow => "OVERFLOW",
+            Reason::BelowZero => "BELOW_ZERO",
+            Reason::SharesUnreachable => "SHARES_UNREACHABLE",
+            Reason::TooManySiblings => "TOO_MANY_SIBLINGS",
+            Reason::BundleFull => "BUNDLE_FULL",
+            Reason::ConditionFailed => "CONDITION_FAILED",
+            Reason::QuorumUnreachable => "QUORUM_UNREACHABLE",
+            Reason::SessionUnavailable => "SESSION_UNAVAILABLE",
+            Reason::TooStale => "TOO_STALE",
+            Reason::SessionLost => "SESSION_LOST",
+            Reason::DeadlineExceeded => "DEADLINE_EXCEEDED",
+            Reason::UnknownOutcome => "UNKNOWN_OUTCOME",
+            Reason::Overloaded => "OVERLOADED",
+            Reason::BacklogFull => "BACKLOG_FULL",
+            Reason::AwaitingReadmission => "AWAITING_READMISSION",
+            Reason::ClockOutOfBounds => "CLOCK_OUT_OF_BOUNDS",
+            Reason::Damaged | Reason::KeyspaceLost => "DAMAGED",
+            Reason::NotHere => "NOT_HERE",
+            Reason::StoreFailed => "STORE_FAILED",
+            Reason::ShuttingDown => "SHUTTING_DOWN",
+        }
+    }
+}
+
+/// The error with which a request failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    /// The reason for the error.
+    pub reason: Reason,
+    /// Whether anything was applied.
+    pub applied: Applied,
+    /// A human-readable description of the problem and its fix. It contains no keys or values.
+    pub message: String,
+    /// For a failed condition: the row's version at that moment.
+    pub etag: Bytes,
+    /// For a failed condition, the session's context after it has observed the failure. For a lost session, the context
+    /// with which the session continues.
+    pub context: Context,
+}
+
+impl Refusal {
+    /// Creates an error for a request that did not take effect.
+    pub fn not_applied(reason: Reason, message: impl Into<String>) -> Refusal {
+        Refusal {
+            reason,
+            applied: Applied::No,
+            message: message.into(),
+            etag: Bytes::new(),
+            context: Context::new(),
+        }
+    }
+
+    /// Creates an error for a request that may have taken effect.
+    pub fn maybe_applied(reason: Reason, message: impl Into<String>) -> Refusal {
+        Refusal {
+            applied: Applied::Maybe,
+            ..Refusal::not_applied(reason, message)
+        }
+    }
+}

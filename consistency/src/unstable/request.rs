@@ -1,0 +1,281 @@
+//! Client requests and their replies. [`crate::request`] defines their parts.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::clock::Hlc;
+use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
+use crate::record::RequestId;
+use crate::register::{Alteration, Expect};
+use crate::request::{Found, Level, Receipt, ScannedRow};
+use crate::session::Context;
+use crate::topology::ValueType;
+use crate::value::{Seen, State};
+
+/// An operation on one row or on a range of rows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// Reads one row.
+    Get(Row),
+    /// Writes a register. In a `multi` row, it adds a sibling. To replace siblings, read them and use
+    /// [`Command::Replace`].
+    Put(Row, Bytes),
+    /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
+    Delete(Row),
+    /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
+    Replace(Row, Seen, Option<Bytes>),
+    /// Writes or deletes a register if the expectation holds. Level strong only.
+    CompareAndSet(Row, Expect, Option<Bytes>),
+    /// Compares and writes several registers of a bundle. Level strong only.
+    Alter(Row, Alteration),
+    /// Adds to a counter or a quota. A quota never goes below zero. If the local share is too small, the node first
+    /// requests shares from other nodes.
+    Increment(Row, i64),
+    /// Adds the row's element to its set.
+    AddElement(Row),
+    /// Removes the row's element from its set.
+    RemoveElement(Row),
+    /// Adds an item to a distinct count. Adding the same item again has no effect.
+    AddItem(Row, Bytes),
+    /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
+    /// row. Level eventual or session only.
+    Atomic(Row, Vec<Command>),
+    /// Merges a row's state from a backup of the given cluster, keeping its original stamps and dots. Level eventual
+    /// only, even in a keyspace that otherwise requires strong writes.
+    Merge(Row, ClusterId, State),
+    /// Reads rows in order. Level eventual or session only.
+    Scan(Scan),
+}
+
+impl Command {
+    /// The shard that the command addresses.
+    pub fn shard(&self) -> ShardId {
+        self.row_or_scan().map_or_else(Scan::shard, Row::shard)
+    }
+
+    /// The row the command is about; `None` for a scan.
+    pub fn row(&self) -> Option<&Row> {
+        self.row_or_scan().ok()
+    }
+
+    fn row_or_scan(&self) -> Result<&Row, &Scan> {
+        match self {
+            Command::Get(row)
+            | Command::Put(row, _)
+            | Command::Delete(row)
+            | Command::Replace(row, ..)
+            | Command::CompareAndSet(row, ..)
+            | Command::Alter(row, _)
+            | Command::Increment(row, _)
+            | Command::AddElement(row)
+            | Command::RemoveElement(row)
+            | Command::AddItem(row, _)
+            | Command::Atomic(row, _)
+            | Command::Merge(row, ..) => Ok(row),
+            Command::Scan(scan) => Err(scan),
+        }
+    }
+
+    /// Whether the command is valid for a row of type `holds`. `None` means that the keyspace cannot contain the row.
+    pub fn fits(&self, holds: Option<ValueType>) -> bool {
+        let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
+        match self {
+            Command::Scan(_) => true,
+            Command::Get(_) => holds.is_some(),
+            Command::Put(..) | Command::CompareAndSet(..) => {
+                one_of(&[ValueType::Register, ValueType::Multi])
+            }
+            Command::Replace(..) => one_of(&[ValueType::Multi]),
+            Command::Alter(..) => one_of(&[ValueType::Bundle]),
+            Command::Delete(_) => one_of(&[
+                ValueType::Register,
+                ValueType::Multi,
+                ValueType::Counter,
+                ValueType::Bundle,
+            ]),
+            Command::Increment(..) => one_of(&[ValueType::Counter, ValueType::Quota]),
+            Command::AddElement(_) | Command::RemoveElement(_) => one_of(&[ValueType::Set]),
+            Command::AddItem(..) => one_of(&[ValueType::Distinct]),
+            Command::Atomic(..) => false,
+            Command::Merge(_, _, state) => holds.is_some_and(|holds| state.fits(holds)),
+        }
+    }
+
+    /// Whether the command changes nothing.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Command::Get(_) | Command::Scan(_))
+    }
+
+    /// The word used in metrics and logs.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Get(_) => "get",
+            Command::Put(..) => "put",
+            Command::Delete(_) => "delete",
+            Command::Replace(..) => "replace",
+            Command::CompareAndSet(..) => "compare_and_set",
+            Command::Alter(..) => "alter",
+            Command::Increment(..) => "increment",
+            Command::AddElement(_) => "add_element",
+            Command::RemoveElement(_) => "remove_element",
+            Command::AddItem(..) => "add_item",
+            Command::Atomic(..) => "atomic",
+            Command::Merge(..) => "merge",
+            Command::Scan(_) => "scan",
+        }
+    }
+}
+
+/// A page of the rows in a range of storage keys of one shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scan {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The storage keys that the scan covers. The next page covers the [remainder](KeyRange::remainder) at the reply's `next`.
+    pub range: KeyRange,
+    /// The order of the rows.
+    pub order: Order,
+    /// The maximum number of rows, from 1 to [`crate::limits::SCAN_ROWS_MAX`].
+    pub limit: usize,
+}
+
+impl Scan {
+    /// A scan that returns at most `limit` rows of a range, in the given order.
+    pub fn new(keyspace: KeyspaceId, range: &KeyRange, order: Order, limit: usize) -> Scan {
+        Scan {
+            keyspace,
+            range: range.clone(),
+            order,
+            limit,
+        }
+    }
+
+    /// An ascending scan of the storage keys from `from` to before `to`.
+    pub fn ascending(keyspace: KeyspaceId, from: Bytes, to: Bytes, limit: usize) -> Scan {
+        Scan::new(keyspace, &KeyRange::new(from, to), Order::Ascending, limit)
+    }
+
+    /// Whether the range starts in a shard of the keyspace, and a descending scan also starts reading there.
+    pub(crate) fn starts_in_its_shard(&self) -> bool {
+        let (shard, range) = (self.shard(), &self.range);
+        let ends_inside = shard.end().is_none_or(|end| range.end()[..] <= end[..]);
+        range.start().starts_with(&shard.prefix()) && (ends_inside || !self.order.is_descending())
+    }
+
+    /// The shard in which the range starts.
+    fn shard(&self) -> ShardId {
+        let byte = |at: usize| self.range.start().get(at).copied().unwrap_or(0);
+        ShardId {
+            keyspace: self.keyspace,
+            index: u16::from_be_bytes([byte(2), byte(3)]),
+        }
+    }
+}
+
+/// A request as it reaches the core.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Request {
+    /// The operation.
+    pub command: Command,
+    /// The consistency level.
+    pub level: Level,
+    /// The writes that the session has seen. Empty if there is no session.
+    pub context: Context,
+    /// The client's ID for the request, which makes a retry safe.
+    pub request_id: Option<RequestId>,
+    /// For a retry, the node that received the first attempt and the level of that attempt.
+    pub retry_of: Option<(NodeId, Level)>,
+    /// Further regions in which an eventual or session write must be durable before the reply.
+    pub ack_regions: u8,
+    /// The time to live of a register's new value, or `None` for the keyspace's default.
+    pub ttl: Option<Duration>,
+    /// The staleness bound of an eventual read. The read waits for missing writes, and is rejected if they cannot
+    /// arrive. With `None`, the read returns immediately.
+    pub max_staleness: Option<Duration>,
+    /// The time by which the reply must be sent, on the replica's monotonic clock.
+    pub deadline: Duration,
+}
+
+impl Request {
+    /// Creates a request without a session, a request ID, a time to live or additional regions to wait for.
+    pub fn new(command: Command, level: Level, deadline: Duration) -> Request {
+        Request {
+            command,
+            level,
+            context: Context::new(),
+            request_id: None,
+            retry_of: None,
+            ttl: None,
+            max_staleness: None,
+            ack_regions: 0,
+            deadline,
+        }
+    }
+}
+
+/// The body of a reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// The result of reading one row.
+    Read {
+        /// The row's value.
+        found: Found,
+        /// The row's version; empty when it was never written.
+        etag: Bytes,
+        /// When the value expires, or [`Hlc::ZERO`] for never.
+        expires_at: Hlc,
+    },
+    /// The result of a write.
+    Written {
+        /// The row's version right after the write. Empty if the write changed several rows.
+        etag: Bytes,
+        /// The value of a counter or quota on this replica right after the write. It is 0 for other types, and if the
+        /// write changed several rows.
+        total: i64,
+    },
+    /// The result of a scan.
+    Page {
+        /// The rows, in order.
+        rows: Vec<ScannedRow>,
+        /// The storage key at which the scan continues, or `None` at the end of the range.
+        next: Option<Bytes>,
+    },
+}
+
+/// A reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reply {
+    /// The result of the request.
+    pub answer: Answer,
+    /// The level that was achieved. It is never below the requested level.
+    pub level: Level,
+    /// The session's context after this reply.
+    pub context: Context,
+    /// A server timestamp, which a later request can use as `issued` in its request ID.
+    pub hlc: Hlc,
+    /// The guarantee that the request achieved, and its cost.
+    pub receipt: Receipt,
+}
+
+impl Reply {
+    /// Creates a reply with an empty context, timestamp and receipt.
+    pub fn new(answer: Answer, level: Level) -> Reply {
+        Reply {
+            answer,
+            level,
+            context: Context::new(),
+            hlc: Hlc::ZERO,
+            receipt: Receipt::default(),
+        }
+    }
+
+    /// Adds the level, context, timestamp and receipt of another part of the same request. The caller combines the
+    /// answers and the round trips.
+    pub fn join(&mut self, part: &Reply) {
+        self.level = self.level.min(part.level);
+        self.context.join(&part.context);
+        self.hlc = self.hlc.max(part.hlc);
+        self.receipt.join(&part.receipt);
+    }
+}
