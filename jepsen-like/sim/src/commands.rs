@@ -59,6 +59,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Caps), 8),
     (None, Some(Focus::Differences), 15),
     (None, Some(Focus::Lifetimes), 24),
+    (None, Some(Focus::Reference), 2),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -128,7 +129,9 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
         }
     }
     if !seeds.readers {
-        for mut again in all.clone() {
+        let mut repeated = all.clone();
+        repeated.retain(|it| !it.focus.is_some_and(Focus::uses_reference_model));
+        for mut again in repeated {
             again.seeds.readers = true;
             again.seeds.count /= WITH_READERS;
             all.push(again);

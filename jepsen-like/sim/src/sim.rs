@@ -41,7 +41,7 @@
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
 //! - `sim/stores.rs`: stores match the state in memory, and contain nothing that their nodes should not hold.
 //! - `sim/shares.rs`: quotas are spread evenly among regions.
-//! - `sim/lifetimes.rs`: counters and elements expire on time, and a clear deletes what it has observed.
+//! - `sim/reference.rs`: values, expiry, clears and listings match a model of the documented rules.
 //! - `sim/unrecoverable.rs`: unrecoverable shards are reported.
 //! - `sim/mutants.rs`: deliberate bugs that the checks must detect.
 //!
@@ -61,7 +61,6 @@ pub mod focus;
 pub mod forgotten;
 pub mod invariants;
 pub mod late_writes;
-mod lifetimes;
 pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]
@@ -71,6 +70,7 @@ pub mod node;
 pub mod profile;
 pub mod random_faults;
 pub mod readers;
+mod reference;
 pub mod repair;
 pub mod scenario;
 mod session_shapes;
@@ -168,8 +168,8 @@ pub fn run_focused(
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
-    if focus == Some(Focus::Lifetimes) {
-        return guarded(seed, || lifetimes::simulate(seed, setup.profile, rules));
+    if let Some(focus) = focus.filter(|it| it.uses_reference_model()) {
+        return guarded(seed, || reference::simulate(seed, focus, setup, rules));
     }
     guarded(seed, || simulate(seed, setup, rules, &[]))
 }

@@ -149,7 +149,7 @@ fn batches_read_several_current_keys() {
 }
 
 /// The calls of `service Kv` that are not operations in a history. `Pipe` carries the other calls. The simulator checks change streams with
-/// its readers, and `Clear` with the focus `lifetimes`. The command line's tests cover streams and overlaps on real nodes.
+/// its readers, and `Clear` with the focus `reference`. The command line's tests cover streams and overlaps on real nodes.
 const NO_OPERATIONS: [&str; 7] = [
     "Pipe",
     "Changes",

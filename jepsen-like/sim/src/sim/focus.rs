@@ -10,8 +10,8 @@ use hansa_consistency::replica::Retention;
 use hansa_jepsen_check::random::Random;
 
 use super::caps;
-use super::lifetimes;
 use super::profile::{Profile, Shape};
+use super::reference;
 use super::session_shapes;
 use super::sizes::Sizes;
 
@@ -35,6 +35,8 @@ pub enum Focus {
     Caps,
     /// Repair has small limits, and at the end all replicas differ in many rows whose writer may never return.
     Differences,
+    /// Every type, expiry, clears and paged listings are compared with a model of the documented rules.
+    Reference,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -82,12 +84,14 @@ const STREAMS_SHAPES: [Shape; 5] = [
     Shape::Forgetting,
     Shape::Wandering,
 ];
-const LIFETIMES_SHAPES: [Shape; 5] = [
+const REFERENCE_SHAPES: [Shape; 7] = [
     Shape::Busy,
     Shape::Away,
     Shape::Lossy,
     Shape::Neighbours,
     Shape::Moving,
+    Shape::Torn,
+    Shape::Crashing,
 ];
 const SHARDS_SHAPES: [Shape; 11] = [
     Shape::Pairs,
@@ -127,6 +131,11 @@ const DIFFERENCES_SHAPES: [Shape; 5] = [
 const SHARD_COUNTS: [u16; 5] = [17, 33, 64, 64, 130];
 
 impl Focus {
+    /// Whether the runs have the clients and the checker of `sim/reference.rs`.
+    pub(crate) fn uses_reference_model(self) -> bool {
+        matches!(self, Focus::Lifetimes | Focus::Reference)
+    }
+
     /// Sets up the run of a seed.
     pub(super) fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
         let random = &mut Random::new(seed ^ 0xf0c5);
@@ -138,7 +147,9 @@ impl Focus {
             Focus::Absence => session_shapes::absence(profile(&[Shape::Busy]), seed).into(),
             Focus::Losses => session_shapes::losses(profile(&[Shape::Busy])).into(),
             Focus::Streams => streams(profile(&STREAMS_SHAPES), seed).into(),
-            Focus::Lifetimes => lifetimes::adapt(profile(&LIFETIMES_SHAPES), seed).into(),
+            Focus::Lifetimes | Focus::Reference => {
+                reference::setup(profile(&REFERENCE_SHAPES), random)
+            }
             Focus::Background => background(profile(&BACKGROUND_SHAPES), random),
             Focus::Shards => many_shards(profile(&SHARDS_SHAPES), random),
             Focus::Caps => small_caps(profile(&CAPS_SHAPES), random),

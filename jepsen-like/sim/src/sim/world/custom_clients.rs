@@ -1,21 +1,58 @@
 //! Lets a run supply its own clients instead of the profile's workload.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::key::NodeId;
+use hansa_consistency::configuration::{Change, Proposal};
+use hansa_consistency::event::Event;
+use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::request::{Refusal, Reply, Request};
+use hansa_consistency::topology::Topology;
 
+use super::configure::PROPOSED_FOR;
 use super::{CLIENT_US, Todo, World};
 
 impl World {
-    /// Sets the time to live of all keyspaces. Call it before the run starts.
-    pub(in crate::sim) fn set_ttl(&mut self, ttl: Option<Duration>) {
-        for keyspace in &mut Arc::make_mut(&mut self.topology).keyspaces {
-            keyspace.ttl = ttl;
-        }
+    /// Sets the time to live of some keyspaces. Call it before the run starts.
+    pub(in crate::sim) fn set_ttl(&mut self, keyspaces: &[KeyspaceId], ttl: Option<Duration>) {
+        self.topology = self.with_ttl(keyspaces, ttl);
         self.files = self.topology.clone();
+    }
+
+    /// Returns whether all running nodes use this time to live for the keyspaces. If a node does not, it proposes the change.
+    pub(in crate::sim) fn propose_ttl(&mut self, keyspaces: &[KeyspaceId], ttl: Duration) -> bool {
+        let topology = self.with_ttl(keyspaces, Some(ttl));
+        let outdated = self.nodes.values().find_map(|node| {
+            let known = node.replica.as_ref()?.configuration();
+            let is_outdated = known.is_none_or(|it| it.topology != topology);
+            is_outdated.then_some((node, known.map_or(0, |it| it.version)))
+        });
+        let Some((node, after)) = outdated else {
+            return true;
+        };
+        let proposal = Proposal {
+            after,
+            change: Change::Topology {
+                topology,
+                description: self.now_us.to_string().into(),
+                given_up: BTreeSet::new(),
+                max_rate: None,
+            },
+            deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
+        };
+        let id = node.id;
+        self.feed(id, Event::Propose(proposal));
+        false
+    }
+
+    fn with_ttl(&self, keyspaces: &[KeyspaceId], ttl: Option<Duration>) -> Arc<Topology> {
+        let mut topology = Topology::clone(&self.topology);
+        for id in keyspaces {
+            topology.keyspaces[usize::from(id.0)].ttl = ttl;
+        }
+        Arc::new(topology)
     }
 
     /// Sends a request to a node, and returns the number that its answer will have.
