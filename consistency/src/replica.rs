@@ -329,15 +329,15 @@ impl Replica {
     }
 
     /// Merges the timestamp of a message or an entry into the local clock.
-    fn take_clock(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
+    fn merge_clock(&mut self, remote: Hlc) -> Result<(), ClockAhead> {
         if self.rules.broken(Mutant::FarClockAccepted) {
             self.clock.raise(remote);
             return Ok(());
         }
-        match self.rules.broken(Mutant::ClockNotMerged) {
-            true => self.clock.check(remote),
-            false => self.clock.adopt(remote),
+        if self.rules.broken(Mutant::ClockNotMerged) {
+            return self.clock.check(remote);
         }
+        self.clock.adopt(remote)
     }
 
     /// Advances the clock to the newest timestamp that a session has seen. The session's next writes then get later
@@ -360,7 +360,7 @@ impl Replica {
     /// Sends a message to a peer or to this node itself, after the writes of this step.
     fn send(&mut self, turn: &mut Turn<'_>, to: NodeId, message: Message) {
         let envelope = self.envelope(turn, message);
-        turn.say(Effect::Send { to, envelope });
+        turn.push_effect(Effect::Send { to, envelope });
     }
 
     fn envelope(&mut self, turn: &Turn<'_>, message: Message) -> Envelope {
@@ -369,7 +369,7 @@ impl Replica {
             from: self.me.node,
             start: self.me.start,
             incarnation: self.me.incarnation,
-            store_sequence: self.told_sequence(turn),
+            store_sequence: self.reported_sequence(turn),
             configuration: self.version(),
             hlc: self.clock.read(turn.now),
             also: Vec::new(),

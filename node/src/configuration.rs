@@ -227,7 +227,7 @@ impl ConfigurationFollower {
         if is_news {
             match names {
                 Ok(names) => {
-                    self.go_by(&names);
+                    self.step_time(&names);
                     self.edge.follow(newest).await;
                 }
                 Err(error) => {
@@ -254,10 +254,10 @@ impl ConfigurationFollower {
     }
 
     /// Prepares the metrics and the stored format for a new topology, and then publishes the topology.
-    fn go_by(&self, names: &Arc<Names>) {
+    fn step_time(&self, names: &Arc<Names>) {
         self.report_drift(names);
         self.greeting.negotiate_format(names);
-        self.edge.go_by(names);
+        self.edge.step_time(names);
         if !names.takes_part(self.me) {
             tracing::warn!(
                 "this node was removed from the cluster; to add it again, start it with an empty data directory"

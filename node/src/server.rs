@@ -318,7 +318,7 @@ impl StopReason {
             }
             StopReason::Told | StopReason::Failed(_) => {
                 tracing::info!(node, "stopping");
-                supervisor_hears(NotifyState::Stopping);
+                notify_supervisor(NotifyState::Stopping);
                 return false;
             }
         }
@@ -337,9 +337,9 @@ async fn serve_store(
 ) -> Result<Option<(Listeners, Healing)>, ServeError> {
     let (settings, storage) = (&complete.node, &complete.storage);
     let Some(node) =
-        look_at_disk(storage, settings, names.get(), me, healing, &mut shutdown).await?
+        inspect_disk(storage, settings, names.get(), me, healing, &mut shutdown).await?
     else {
-        supervisor_hears(NotifyState::Stopping);
+        notify_supervisor(NotifyState::Stopping);
         tracing::info!(
             node = settings.node,
             "stopped during startup, before serving any request"
@@ -573,7 +573,7 @@ impl ServiceParts<'_> {
         drop(rpc.handle().spawn(Arc::clone(&edge).keep()));
         let node = &self.settings.node;
         tracing::info!(node, start = opened.start, "serving");
-        supervisor_hears(NotifyState::Ready);
+        notify_supervisor(NotifyState::Ready);
         Ok(NetworkTasks {
             edge,
             reporter,
@@ -683,7 +683,7 @@ impl NetworkTasks {
 }
 
 /// Notifies systemd, or any other supervisor that has passed an `sd_notify` socket to the process.
-fn supervisor_hears(state: NotifyState<'_>) {
+fn notify_supervisor(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot report the node's state to the service manager (sd_notify)");
     }
@@ -725,7 +725,7 @@ async fn take_offered(
 }
 
 /// Opens the data directory on a blocking thread. Returns `None` if the shutdown came first.
-async fn look_at_disk(
+async fn inspect_disk(
     storage: &StorageSettings,
     settings: &Settings,
     names: Arc<Names>,

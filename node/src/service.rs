@@ -181,8 +181,8 @@ impl Edge {
 
     /// Publishes a newer topology to the whole node. Default levels are updated first, so that no request finds a new keyspace
     /// without its level.
-    pub(crate) fn go_by(&self, names: &Arc<Names>) {
-        self.default_levels().go_by(names, || now(&self.driver));
+    pub(crate) fn step_time(&self, names: &Arc<Names>) {
+        self.default_levels().step_time(names, || now(&self.driver));
         self.names.publish(Arc::clone(names));
     }
 

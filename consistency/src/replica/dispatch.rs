@@ -149,11 +149,11 @@ impl Replica {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,
             };
-            if self.time.hear(envelope.from, told, trip, now) {
+            if self.time.record_peer_time(envelope.from, told, trip, now) {
                 self.set_timer(now.monotonic, Timer::Answered);
             }
         }
-        let (now, present) = self.time.go_by(now);
+        let (now, present) = self.time.step_time(now);
         let unsure = self.time.is_unsure(now.monotonic);
         self.clock.set_bounds(present, unsure);
         now
@@ -168,7 +168,7 @@ impl Replica {
             && let Some((bound, urgent)) = self.clock.reserve()
         {
             turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
-            let agreed = Hlc::from_ms(self.time.told(turn.now.monotonic).agreed_ms);
+            let agreed = Hlc::from_ms(self.time.heartbeat_time(turn.now.monotonic).agreed_ms);
             turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
             if urgent {
                 turn.make_replies_wait();
@@ -183,7 +183,7 @@ impl Replica {
         if next != self.woken_for {
             self.woken_for = next;
             if let Some(at) = next {
-                turn.say(Effect::Wake(at));
+                turn.push_effect(Effect::Wake(at));
             }
         }
         self.buffers = turn.finish(self.store_sequence, effects);
@@ -203,14 +203,14 @@ impl Replica {
             }
             return;
         }
-        if self.on_rolled_back_peer(turn, &envelope) || !self.welcome(turn, &envelope) {
+        if self.on_rolled_back_peer(turn, &envelope) || !self.admit_envelope(turn, &envelope) {
             return;
         }
         if let Message::ClockRefused { ahead_ms: _ } = message {
             self.dispute_clock(turn, from);
             return;
         }
-        if let Err(ahead) = self.take_clock(hlc) {
+        if let Err(ahead) = self.merge_clock(hlc) {
             if self.time.is_unsure(turn.now.monotonic) {
                 // The local clock may be the wrong one. The next clock reports from peers will show that.
                 return;
@@ -225,7 +225,7 @@ impl Replica {
             turn.note(Note::Fenced);
             return;
         }
-        if !self.hear_version(turn, &envelope) {
+        if !self.admit_version(turn, &envelope) {
             return;
         }
         self.relay_to_neighbours(turn, &envelope);
@@ -331,7 +331,7 @@ impl Replica {
     }
 
     fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
-        self.ask_overdue(turn);
+        self.repeat_startup_checks(turn);
         self.advance_recovery(turn);
         self.recover_due_rows(turn);
         self.spread_shares(turn);

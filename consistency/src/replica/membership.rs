@@ -144,7 +144,7 @@ impl Membership {
     }
 
     /// Handles the restart of a peer.
-    pub(super) fn hear_start(&mut self, of: NodeId) {
+    pub(super) fn on_peer_restart(&mut self, of: NodeId) {
         self.deciding.forget_acceptance(of);
     }
 

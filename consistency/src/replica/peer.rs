@@ -119,7 +119,7 @@ pub(crate) struct Peer {
     pub(crate) up: bool,
     /// When the connection was lost.
     pub(crate) gone_at: Duration,
-    pub(crate) heard_at: Option<Duration>,
+    pub(crate) last_message_at: Option<Duration>,
     /// The sending time of the newest heartbeat that the peer has echoed. An echo proves that both directions work.
     pub(crate) answered_at: Option<Duration>,
     pub(crate) trips: Trips,
@@ -213,7 +213,7 @@ impl Peer {
             shared,
             up: false,
             gone_at: Duration::ZERO,
-            heard_at: None,
+            last_message_at: None,
             answered_at: None,
             trips: Trips::default(),
             quorum: None,
@@ -345,7 +345,7 @@ impl Peer {
     pub(crate) fn reachable(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         let recent = |at: Option<Duration>| at.is_some_and(|at| now <= at + silent);
-        self.up && recent(self.heard_at) && recent(self.answered_at)
+        self.up && recent(self.last_message_at) && recent(self.answered_at)
     }
 
     /// Whether the peer can contribute to a quorum: it is reachable, it votes, and the clocks agree.
@@ -364,7 +364,7 @@ impl Peer {
 
     /// Whether the peer is connected and has sent a message within the given time.
     pub(crate) fn has_recent_message(&self, now: Duration, within: Duration) -> bool {
-        self.up && self.heard_at.is_some_and(|at| now < at + within)
+        self.up && self.last_message_at.is_some_and(|at| now < at + within)
     }
 
     /// Whether one of the two nodes has recently rejected the other's clock.

@@ -149,7 +149,7 @@ impl Replica {
                     }
                     Err(_) => job.stage == JobStage::Begun,
                 };
-                turn.say(Effect::Reply {
+                turn.push_effect(Effect::Reply {
                     id: op,
                     result,
                     waits,

@@ -116,7 +116,9 @@ fn opened(topology: Arc<Topology>, start: u64, lost: bool, now: Now, disk: &Disk
             clock_ms: now.wall_ms,
             agreed_ms: 0,
         };
-        replica.time.hear(*peer, told, Duration::ZERO, now);
+        replica
+            .time
+            .record_peer_time(*peer, told, Duration::ZERO, now);
     }
     replica
 }

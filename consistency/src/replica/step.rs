@@ -29,7 +29,7 @@ const BUFFERED_ITEMS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct TurnBuffers {
     moved: Vec<(ShardId, Origin)>,
-    said: Vec<Effect>,
+    queued: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Turn<'a> {
     has_read_own_writes: Cell<bool>,
     /// Whether this step has counted a vote that it also writes.
     counted: bool,
-    said: Vec<Effect>,
+    queued: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
 }
 
@@ -62,7 +62,7 @@ impl<'a> Turn<'a> {
             moved: Vec::new(),
             has_read_own_writes: Cell::new(false),
             counted: false,
-            said: Vec::new(),
+            queued: Vec::new(),
             internal_events: BTreeSet::new(),
         }
     }
@@ -70,7 +70,7 @@ impl<'a> Turn<'a> {
     /// Lets a new step use the buffers that [`Turn::finish`] returned.
     pub(crate) fn reuse(&mut self, buffers: TurnBuffers) {
         self.moved = buffers.moved;
-        self.said = buffers.said;
+        self.queued = buffers.queued;
         self.internal_events = buffers.internal_events;
     }
 
@@ -221,12 +221,12 @@ impl<'a> Turn<'a> {
 
     /// Whether this step has queued any effect other than a write.
     pub(crate) fn has_effects(&self) -> bool {
-        !self.said.is_empty()
+        !self.queued.is_empty()
     }
 
     /// Queues an effect, which is emitted after the writes.
-    pub(crate) fn say(&mut self, effect: Effect) {
-        self.said.push(effect);
+    pub(crate) fn push_effect(&mut self, effect: Effect) {
+        self.queued.push(effect);
     }
 
     /// Queues an internal event for a higher subsystem.
@@ -241,7 +241,7 @@ impl<'a> Turn<'a> {
 
     /// Reports that a rare code path was taken.
     pub(crate) fn note(&mut self, note: Note) {
-        self.said.push(Effect::Note(note));
+        self.queued.push(Effect::Note(note));
     }
 
     /// Records that this step counts a vote that it also writes. The step's effects then wait for the same durability as a
@@ -252,7 +252,7 @@ impl<'a> Turn<'a> {
 
     /// Marks every reply of this step as waiting for durable writes.
     pub(crate) fn make_replies_wait(&mut self) {
-        for effect in &mut self.said {
+        for effect in &mut self.queued {
             if let Effect::Reply { waits, .. } = effect {
                 *waits = true;
             }
@@ -276,12 +276,12 @@ impl<'a> Turn<'a> {
                 counted: self.counted,
             });
         }
-        effects.append(&mut self.said);
-        self.said.shrink_to(BUFFERED_ITEMS_MAX);
+        effects.append(&mut self.queued);
+        self.queued.shrink_to(BUFFERED_ITEMS_MAX);
         self.moved.shrink_to(BUFFERED_ITEMS_MAX);
         TurnBuffers {
             moved: self.moved,
-            said: self.said,
+            queued: self.queued,
             internal_events: self.internal_events,
         }
     }

@@ -205,10 +205,10 @@ impl Clear {
     /// What to report if the clear stops now because of an error.
     pub fn applied(&self) -> Applied {
         let is_unchanged = self.deleted + self.uncertain == 0;
-        match is_unchanged || self.rules.broken(Mutant::PartialClearSaysNotApplied) {
-            true => Applied::No,
-            false => Applied::Maybe,
+        if is_unchanged || self.rules.broken(Mutant::PartialClearSaysNotApplied) {
+            return Applied::No;
         }
+        Applied::Maybe
     }
 
     /// The combined session context, clock and receipt of all replies. The receipt has the round trips of the slowest request, and

@@ -16,6 +16,7 @@
 
 pub mod args;
 pub mod commands;
+mod legacy;
 pub mod matrix;
 pub mod model;
 mod part;

@@ -24,7 +24,7 @@
 //!
 //! - [`world`]: the event loop.
 //! - [`node`], [`disk`] and [`network`]: a replica and its environment.
-//! - [`client`] and [`several`]: single-key and multi-key client operations.
+//! - `sim/clients.rs` and [`several`]: single-key and multi-key client operations.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
 //! - `sim/caps.rs`: small caps on queues and tables.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
@@ -34,6 +34,7 @@
 //! - [`invariants`]: protocol invariants that clients cannot observe.
 //! - `sim/wire.rs`: the messages that nodes send follow the protocol's rules, across restarts.
 //! - `sim/early_messages.rs`: messages that leave before a sync depend on nothing that a crash can lose.
+//! - `sim/predictions.rs`: a step reads only the records that were predicted for it.
 //! - `sim/fences.rs`: fencing numbers rise, and failed conditions report current values.
 //! - [`readers`]: the guarantees of change streams.
 //! - [`liveness`]: operations succeed after healing.
@@ -52,7 +53,7 @@
 //! - [`forgotten`]: versions that restart after tombstone collection.
 
 mod caps;
-pub mod client;
+pub(crate) mod clients;
 pub mod disk;
 mod early_messages;
 pub mod faults;
@@ -67,6 +68,7 @@ pub mod loss;
 pub mod mutants;
 pub mod network;
 pub mod node;
+mod predictions;
 pub mod profile;
 pub mod random_faults;
 pub mod readers;
@@ -97,6 +99,10 @@ use profile::{Profile, Shape};
 use scenario::Scenario;
 use sizes::Sizes;
 use world::World;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::client;
 
 /// How long after healing all replicas must be equal, virtual microseconds.
 const CONVERGED_WITHIN_US: u64 = 60_000_000;

@@ -16,7 +16,7 @@ use crate::replica::step::Turn;
 impl Replica {
     /// Updates the sender's state, and returns whether to process its message. The sender must be a known node of this
     /// cluster, in a run that is not outdated.
-    pub(super) fn welcome(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+    pub(super) fn admit_envelope(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
             turn.note(Note::Fenced);
@@ -36,10 +36,10 @@ impl Replica {
             peer.begin_start(envelope.start);
             self.strong.forget_reserved_ballots();
             if !self.rules.broken(Mutant::AcceptanceOutlivesStart) {
-                self.membership.hear_start(envelope.from);
+                self.membership.on_peer_restart(envelope.from);
             }
         }
-        peer.heard_at = Some(turn.now.monotonic);
+        peer.last_message_at = Some(turn.now.monotonic);
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);
         let new_store = other != 0 && other != envelope.incarnation;
         let tells = envelope.message.tells_of_the_store();
@@ -80,17 +80,17 @@ impl Replica {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        if peer.heard_at.is_some() && !peer.up {
+        if peer.last_message_at.is_some() && !peer.up {
             turn.note(Note::StreamResumed);
         }
         peer.up = true;
-        peer.heard_at = Some(now);
+        peer.last_message_at = Some(now);
         peer.answered_at = Some(now);
         peer.reset_connection_state();
         self.send_configuration(turn, node);
         // A node that lost data also asks, because the peer may know a higher start number and would then drop its messages.
         if !self.votes() {
-            self.ask_about_start(turn, node);
+            self.send_startup_check(turn, node);
         }
         self.send_heartbeat(turn, node);
         self.schedule_heartbeats(turn);
@@ -104,7 +104,7 @@ impl Replica {
             peer.gone_at = turn.now.monotonic;
             peer.stop_pulling();
         }
-        self.take_back_forwarded(turn);
+        self.resume_forwarded_reads(turn);
         self.reclaim_batches_from(turn, node);
         self.refuse_unreachable(turn);
         self.refuse_stale(turn);
@@ -121,16 +121,16 @@ impl Replica {
             .collect();
         for node in due {
             if self.awaits_start_answer(node) {
-                self.ask_about_start(turn, node);
+                self.send_startup_check(turn, node);
             }
             self.send_heartbeat(turn, node);
         }
         for shard in self.waited_for() {
-            self.ask_around(turn, shard);
+            self.request_missing_entries(turn, shard);
         }
         self.push_again(turn);
         self.resume_share_waiters(turn, None);
-        self.take_back_forwarded(turn);
+        self.resume_forwarded_reads(turn);
         self.refuse_unreachable(turn);
         self.refuse_stale(turn);
         self.schedule_heartbeats(turn);
@@ -148,7 +148,7 @@ impl Replica {
         if last.is_some_and(|(last, _)| heartbeat.ping <= last) {
             return;
         }
-        if !self.hear_evictions(turn, from, heartbeat) {
+        if !self.on_heartbeat_evictions(turn, from, heartbeat) {
             self.answer_outdated(turn, from, heartbeat);
             return;
         }
@@ -176,7 +176,7 @@ impl Replica {
         (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
         // Ignore a heartbeat that builds on one that this node missed. It is not echoed, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {
-            self.believe_heartbeat(turn, from, heartbeat, hlc, sent_at);
+            self.apply_heartbeat(turn, from, heartbeat, hlc, sent_at);
             self.end_lateness(turn, from);
         }
         if newly_lost {

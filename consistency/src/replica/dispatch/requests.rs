@@ -50,7 +50,7 @@ impl Replica {
         }
         let shard = job.request.command.shard();
         if let Some(node) = self.node_of_first_attempt(&job.request) {
-            self.ask_who_took(turn, id, node);
+            self.forward_to_first_node(turn, id, node);
             return;
         }
         if let Some(until) = self.held_until(turn.now.monotonic, &job.request) {

@@ -487,7 +487,7 @@ impl Replica {
                     fresh_at = fresh_at.max(self.vouched_fresh_at(now, shard, node));
                 }
                 if self.rules.broken(Mutant::FreshWhenHeard) {
-                    fresh_at = peer.heard_at;
+                    fresh_at = peer.last_message_at;
                 }
                 Some(now.saturating_sub(fresh_at?))
             })

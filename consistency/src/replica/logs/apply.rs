@@ -159,7 +159,7 @@ impl Replica {
                     &stored
                 }
             };
-            let _ = self.take_clock(entry.hlc);
+            let _ = self.merge_clock(entry.hlc);
             self.apply_entry(turn, region, entry);
             // A new replica also copies the logs of the node that previously had its node number.
             let is_foreign = origin.node != self.me.node

@@ -228,7 +228,7 @@ impl Replica {
                 log.is_some_and(|it| upto <= it.applied) || self.rules.has_mutant(),
                 "the store must keep entries that are not applied"
             );
-            turn.say(Effect::Dispensable {
+            turn.push_effect(Effect::Dispensable {
                 shard,
                 origin,
                 upto,
@@ -290,7 +290,7 @@ impl Replica {
                 segments.subtract((shard, origin), &kept);
             }
             // The entries are deleted one by one. If the shard returns, the store must keep the history that is copied back.
-            turn.say(Effect::Dispensable {
+            turn.push_effect(Effect::Dispensable {
                 shard,
                 origin,
                 upto: 0,

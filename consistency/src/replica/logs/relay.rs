@@ -32,7 +32,7 @@ impl Replica {
         };
         let mut envelope = self.envelope(turn, placed(message, relay.place));
         envelope.also = receivers;
-        turn.say(Effect::Send {
+        turn.push_effect(Effect::Send {
             to: relay.node,
             envelope,
         });

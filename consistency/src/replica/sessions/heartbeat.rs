@@ -173,8 +173,8 @@ impl Replica {
                 .map(|round_trip| round_trip.as_micros() as u64),
             rosters: self.rosters_since(listed_since),
             accepted: self.accepted_rosters(to),
-            clock_ms: Some(self.time.told(now).clock_ms),
-            agreed_ms: self.time.told(now).agreed_ms,
+            clock_ms: Some(self.time.heartbeat_time(now).clock_ms),
+            agreed_ms: self.time.heartbeat_time(now).agreed_ms,
             stage_done: self.membership.moving().done(),
             store: self.membership.deciding().store(),
             applied: self.applied_everywhere(),
@@ -231,7 +231,7 @@ impl Replica {
     }
 
     /// Records which of the entries that a heartbeat lists are missing here, and advances the sender's closed timestamp.
-    pub(crate) fn believe_heartbeat(
+    pub(crate) fn apply_heartbeat(
         &mut self,
         turn: &Turn<'_>,
         from: NodeId,

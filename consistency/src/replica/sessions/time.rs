@@ -183,7 +183,7 @@ impl Time {
     }
 
     /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this completes the first majority.
-    pub(crate) fn hear(
+    pub(crate) fn record_peer_time(
         &mut self,
         peer: NodeId,
         told: HeartbeatTime,
@@ -276,7 +276,7 @@ impl Time {
     }
 
     /// Takes the clock readings of a step. Returns the time that the step uses, and the upper bound of the current time.
-    pub(crate) fn go_by(&mut self, now: Now) -> (Now, Now) {
+    pub(crate) fn step_time(&mut self, now: Now) -> (Now, Now) {
         self.read_clocks(now);
         let now = now.monotonic;
         let (own, agreed) = (self.own(now), self.agreed.slowed(now));
@@ -319,7 +319,7 @@ impl Time {
     }
 
     /// The times that this node puts in a heartbeat.
-    pub(crate) fn told(&self, now: Duration) -> HeartbeatTime {
+    pub(crate) fn heartbeat_time(&self, now: Duration) -> HeartbeatTime {
         HeartbeatTime {
             clock_ms: at(now, self.own(now)).wall_ms,
             agreed_ms: at(now, self.agreed.slowed(now)).wall_ms,

@@ -249,7 +249,7 @@ impl Replica {
         let missing = self.missing(shard, &context);
         turn.note(Note::SessionWaited);
         self.sessions.waiting.insert(shard, id, Awaited::UNCHECKED);
-        self.ask_around(turn, shard);
+        self.request_missing_entries(turn, shard);
         if !may_forward || !held_to_token {
             return;
         }
@@ -262,7 +262,7 @@ impl Replica {
     }
 
     /// Requests entries and closed timestamps from every replica of a shard at which a session is waiting.
-    pub(crate) fn ask_around(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn request_missing_entries(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let now = turn.now.monotonic;
         let Some(held) = self.shards.get(&shard) else {
             return;
@@ -457,7 +457,7 @@ impl Replica {
     }
 
     /// Forwards a retried write to the node that received its first attempt.
-    pub(crate) fn ask_who_took(&mut self, turn: &mut Turn<'_>, id: JobId, node: NodeId) {
+    pub(crate) fn forward_to_first_node(&mut self, turn: &mut Turn<'_>, id: JobId, node: NodeId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -509,7 +509,7 @@ impl Replica {
     /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here, or go to
     /// another node. A forwarded write may have been applied there, so its outcome is unknown. A retry gets the same answer as if
     /// it had just arrived.
-    pub(crate) fn take_back_forwarded(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn resume_forwarded_reads(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));
         let unanswered = |is_meant: &dyn Fn(&Request) -> bool| -> Vec<JobId> {

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{Order, ShardId};
+use hansa_consistency::key::{Order, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader, Write};
@@ -49,6 +49,8 @@ pub struct Disk {
     dropped: BTreeMap<Bytes, Bytes>,
     groups: VecDeque<Group>,
     next: u64,
+    /// Whether the newest group still takes further writes.
+    is_open: bool,
     /// The sequence file's content.
     sequence_file: u64,
     /// Whether reads skip the groups that are not synced yet.
@@ -69,6 +71,13 @@ pub struct Copy {
 impl Disk {
     /// Writes a group; it is visible at once and durable after [`Disk::sync`]. Returns its number.
     pub fn write(&mut self, writes: &[Write]) -> u64 {
+        self.close();
+        self.append(writes);
+        self.close()
+    }
+
+    /// Adds writes to the open group, and opens a group if there is none.
+    pub(super) fn append(&mut self, writes: &[Write]) {
         let mut before = Vec::with_capacity(writes.len());
         for write in writes {
             let key = (write.family, write.key.clone());
@@ -79,12 +88,27 @@ impl Disk {
             };
             before.push((key, old));
         }
-        self.next += 1;
-        self.groups.push_back(Group {
-            number: self.next,
-            synced: false,
-            before,
-        });
+        match self
+            .groups
+            .back_mut()
+            .filter(|it| self.is_open && !it.synced)
+        {
+            Some(open) => open.before.append(&mut before),
+            None => {
+                self.next += 1;
+                self.groups.push_back(Group {
+                    number: self.next,
+                    synced: false,
+                    before,
+                });
+            }
+        }
+        self.is_open = true;
+    }
+
+    /// Closes the open group, if there is one. Returns the number of the newest group.
+    pub(super) fn close(&mut self) -> u64 {
+        self.is_open = false;
         self.next
     }
 
@@ -304,6 +328,13 @@ impl Disk {
         records.collect()
     }
 
+    /// The rows whose records are damaged.
+    pub(super) fn damaged_rows(&self) -> Vec<Row> {
+        let keys = self.damaged.iter().filter(|it| it.0 == Family::Data);
+        keys.filter_map(|it| Row::from_bytes(it.1.clone()))
+            .collect()
+    }
+
     /// Returns whether any record is damaged.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
@@ -359,15 +390,6 @@ impl Disk {
     /// Whether a write to this key is not synced yet.
     pub(super) fn is_unsynced(&self, family: Family, key: Bytes) -> bool {
         self.pending(&(family, key)).is_some()
-    }
-
-    /// Whether a write to this key in a group up to `upto` is not synced yet.
-    pub(super) fn is_unsynced_upto(&self, family: Family, key: Bytes, upto: u64) -> bool {
-        let key = (family, key);
-        let unsynced = self.groups.iter().rev().take_while(|group| !group.synced);
-        unsynced
-            .filter(|group| group.number <= upto)
-            .any(|group| group.before.iter().any(|(written, _)| *written == key))
     }
 
     /// The value that this key would have after a power failure.

@@ -1,14 +1,15 @@
-//! Checks the messages that leave a node before its earlier writes are synced.
+//! Checks the messages and replies that leave a node before its earlier writes are synced.
 //!
-//! The core decides which messages of the strong register may leave early. These invariants compare that decision with the simulated disk:
+//! The core decides what may leave early. These invariants compare that decision with the simulated disk:
 //!
-//! - D1: the ballot and the clock of an early message are below the synced clock bound. A read request is exempt.
+//! - D1: the ballot and the clock of an early message are below the synced clock bound, if the clock numbers the message.
 //! - D2: an early vote reports no row or accepted value that is not synced. An early accept request follows no unsynced acceptance of
 //!   its row from an earlier step. No message leaves early while its shard epoch, its shard's watermark or the configuration is unsynced.
 //! - D3: after a restart that lost no synced data, a node keeps every promise that it had sent early.
 //! - D4: a promise leaves before its own record is synced only if the synced store has format 3.
-//! - D5: a vote leaves only when the sequence file covers its store sequence. Early messages meet this by definition, so it is checked
-//!   for the votes that waited for a sync.
+//! - D5: a vote leaves only when the sequence file covers its store sequence. So do the results of a step that counted its own vote.
+//! - D6: a message that describes the sender's store leaves only when the synced store has reached its store sequence.
+//! - D7: no early reply comes from a step that read an unsynced record, and none acknowledges a write while anything is unsynced.
 //!
 //! All but D3 show that a crash would do harm, even if the node does not crash. For D3, `world/interruptions.rs` crashes nodes between a
 //! promise and its sync.
@@ -19,15 +20,16 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::FORMAT_3;
-use hansa_consistency::effect::Effect;
 use hansa_consistency::key::Row;
 use hansa_consistency::layout;
-use hansa_consistency::message::{Envelope, Message, Vote};
+use hansa_consistency::message::{Transfer, Vote};
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Replica;
+use hansa_consistency::unstable::{Answer, Effect, Envelope, Message, Refusal, Reply};
 use hansa_consistency::version::Ballot;
 
 use super::disk::Disk;
+use super::node::Batch;
 
 /// The early messages of one node.
 #[derive(Debug, Default)]
@@ -36,6 +38,34 @@ pub(super) struct EarlyMessages {
     promises: BTreeMap<Row, Ballot>,
     /// The first violation.
     pub(super) violation: Option<String>,
+    /// Whether the disk ignores syncs. A node cannot see that, so the fault is left to the history checkers.
+    pub(super) is_disk_lying: bool,
+}
+
+/// What the invariants need to know about a step, from before its writes were applied.
+#[derive(Debug, Default)]
+pub(super) struct StepFacts {
+    read_unsynced: bool,
+    /// The rows of the step's accept requests for which an earlier acceptance is not synced.
+    unsynced_acceptances: Vec<Row>,
+}
+
+impl StepFacts {
+    pub(super) fn of(effects: &[Effect], read_unsynced: bool, disk: &Disk) -> StepFacts {
+        let mut unsynced_acceptances = Vec::new();
+        for effect in effects {
+            if let Effect::Send { envelope, .. } = effect
+                && let Message::Accept { vote, .. } = &envelope.message
+                && disk.is_unsynced(Family::Slot, layout::slot(&vote.row, layout::ACCEPTED))
+            {
+                unsynced_acceptances.push(vote.row.clone());
+            }
+        }
+        StepFacts {
+            read_unsynced,
+            unsynced_acceptances,
+        }
+    }
 }
 
 /// The synced value of a metadata record, or the default if there is none.
@@ -74,14 +104,48 @@ fn vote_in(message: &Message) -> Option<(&Vote, Ballot)> {
     }
 }
 
-/// The invariant that an early message violates. `earlier` is the newest group before the message's step.
-fn violated_by(envelope: &Envelope, disk: &Disk, earlier: u64) -> Option<&'static str> {
+/// The invariant that an early reply violates.
+fn violated_by_reply(
+    result: &Result<Reply, Refusal>,
+    step: &StepFacts,
+    disk: &Disk,
+) -> Option<&'static str> {
+    if step.read_unsynced {
+        return Some("D7: the step read an unsynced record");
+    }
+    let is_write = matches!(result, Ok(it) if matches!(it.answer, Answer::Written { .. }));
+    (is_write && !disk.is_clean()).then_some("D7: earlier writes are not synced")
+}
+
+/// The invariant that an early message violates.
+fn violated_by(envelope: &Envelope, step: &StepFacts, disk: &Disk) -> Option<&'static str> {
     let message = &envelope.message;
-    let (Vote { row, .. }, ballot) = vote_in(message)?;
-    let bound: Hlc = synced(disk, Bytes::from_static(layout::CLOCK));
-    if !matches!(message, Message::Read { .. }) && envelope.hlc.max(Hlc(ballot.n)) >= bound {
+    if message.is_vote() && envelope.store_sequence > disk.sequence_file() {
+        return Some("D5: the sequence file is behind");
+    }
+    if message.tells_of_the_store()
+        && envelope.store_sequence > synced(disk, Bytes::from_static(layout::SEQUENCE))
+    {
+        return Some("D6: the store sequence is not synced");
+    }
+    let clock = match message {
+        Message::Forwarded { result, .. } => return violated_by_reply(result, step, disk),
+        Message::Combine { .. } | Message::Readmit(_) | Message::Transfer(Transfer::Fetch(_)) => {
+            envelope.hlc
+        }
+        Message::Read { .. } => return violated_by_vote(envelope, step, disk),
+        _ => envelope.hlc.max(Hlc(vote_in(message)?.1.n)),
+    };
+    if clock >= synced(disk, Bytes::from_static(layout::CLOCK)) {
         return Some("D1: the clock bound is not synced");
     }
+    violated_by_vote(envelope, step, disk)
+}
+
+/// The invariant that an early message of the strong register violates.
+fn violated_by_vote(envelope: &Envelope, step: &StepFacts, disk: &Disk) -> Option<&'static str> {
+    let message = &envelope.message;
+    let (Vote { row, .. }, _) = vote_in(message)?;
     if disk.is_clean() {
         return None;
     }
@@ -99,9 +163,7 @@ fn violated_by(envelope: &Envelope, disk: &Disk, earlier: u64) -> Option<&'stati
     {
         return Some("D2: the row or its accepted value is not synced");
     }
-    if matches!(message, Message::Accept { .. })
-        && disk.is_unsynced_upto(Family::Slot, accepted(), earlier)
-    {
+    if matches!(message, Message::Accept { .. }) && step.unsynced_acceptances.contains(row) {
         return Some("D2: an earlier acceptance of the proposer is not synced");
     }
     if promise_in(message).is_some()
@@ -114,31 +176,46 @@ fn violated_by(envelope: &Envelope, disk: &Disk, earlier: u64) -> Option<&'stati
 }
 
 impl EarlyMessages {
-    /// Checks a message that leaves early. `disk` has all writes of the message's step, and `earlier` is the newest group before that step.
-    pub(super) fn sent(&mut self, envelope: &Envelope, disk: &Disk, earlier: u64) {
-        if let Some((row, ballot)) = promise_in(&envelope.message) {
-            let promised = self.promises.entry(row.clone()).or_insert(ballot);
-            *promised = ballot.max(*promised);
-        }
-        if let Some(invariant) = violated_by(envelope, disk, earlier) {
-            self.report(invariant, &envelope.message);
+    /// Checks an effect that does not wait for its batch. `disk` has all writes of the effect's step.
+    pub(super) fn left(&mut self, effect: &Effect, step: &StepFacts, disk: &Disk) {
+        match effect {
+            _ if self.is_disk_lying => {}
+            Effect::Send { envelope, .. } => {
+                if let Some((row, ballot)) = promise_in(&envelope.message) {
+                    let promised = self.promises.entry(row.clone()).or_insert(ballot);
+                    *promised = ballot.max(*promised);
+                }
+                if let Some(invariant) = violated_by(envelope, step, disk) {
+                    self.report(invariant, envelope.message.name());
+                }
+            }
+            Effect::Reply { result, .. } => {
+                if let Some(invariant) = violated_by_reply(result, step, disk) {
+                    self.report(invariant, "reply");
+                }
+            }
+            _ => {}
         }
     }
 
-    /// Checks the effects that leave after a sync.
-    pub(super) fn released(&mut self, effects: &[Effect], disk: &Disk) {
-        for effect in effects {
-            if let Effect::Send { envelope, .. } = effect
-                && envelope.message.is_vote()
-                && envelope.store_sequence > disk.sequence_file()
-            {
-                self.report("D5: the sequence file is behind", &envelope.message);
+    /// Checks a batch that was synced, before its effects leave.
+    pub(super) fn released(&mut self, batch: &Batch, disk: &Disk) {
+        for effect in &batch.effects {
+            let (name, vote) = match effect {
+                Effect::Send { envelope, .. } if envelope.message.is_vote() => {
+                    (envelope.message.name(), envelope.store_sequence)
+                }
+                Effect::Send { envelope, .. } => (envelope.message.name(), 0),
+                Effect::Reply { .. } => ("reply", 0),
+                _ => continue,
+            };
+            if vote.max(batch.own_vote) > disk.sequence_file() {
+                self.report("D5: the sequence file is behind", name);
             }
         }
     }
 
-    fn report(&mut self, invariant: &str, message: &Message) {
-        let name = message.name();
+    fn report(&mut self, invariant: &str, name: &str) {
         self.violation
             .get_or_insert_with(|| format!("{invariant}, but a message `{name}` left"));
     }
@@ -228,9 +305,12 @@ mod tests {
         ] {
             let mut disk = Disk::default();
             let group = write(&mut disk, Family::Meta, key, &1_u64);
-            assert!(violated_by(&read, &disk, group).is_some_and(|it| it.starts_with("D2")));
+            assert!(
+                violated_by_vote(&read, &StepFacts::default(), &disk)
+                    .is_some_and(|it| it.starts_with("D2"))
+            );
             disk.sync(group);
-            assert_eq!(violated_by(&read, &disk, group), None);
+            assert_eq!(violated_by_vote(&read, &StepFacts::default(), &disk), None);
         }
     }
 
@@ -244,9 +324,11 @@ mod tests {
         });
         let mut disk = synced_disk();
         let key = layout::slot(&vote().row, layout::ACCEPTED);
-        let group = write(&mut disk, Family::Slot, key, &1_u64);
-        assert_eq!(violated_by(&accept, &disk, group - 1), None);
-        assert!(violated_by(&accept, &disk, group).is_some_and(|it| it.starts_with("D2")));
+        write(&mut disk, Family::Slot, key, &1_u64);
+        assert_eq!(violated_by(&accept, &StepFacts::default(), &disk), None);
+        let (to, envelope) = (NodeId(1), accept.clone());
+        let later = StepFacts::of(&[Effect::Send { to, envelope }], false, &disk);
+        assert!(violated_by(&accept, &later, &disk).is_some_and(|it| it.starts_with("D2")));
     }
 
     #[test]
@@ -256,9 +338,15 @@ mod tests {
         let group = write(&mut disk, Family::Meta, layout::FORMAT.into(), &format);
         let key = layout::slot(&vote().row, layout::PROMISED);
         write(&mut disk, Family::Slot, key, &1_u64);
-        assert!(violated_by(&promise(), &disk, group).is_some_and(|it| it.starts_with("D4")));
+        assert!(
+            violated_by_vote(&promise(), &StepFacts::default(), &disk)
+                .is_some_and(|it| it.starts_with("D4"))
+        );
         disk.sync(group);
-        assert_eq!(violated_by(&promise(), &disk, group), None);
+        assert_eq!(
+            violated_by_vote(&promise(), &StepFacts::default(), &disk),
+            None
+        );
     }
 
     #[test]
@@ -268,7 +356,14 @@ mod tests {
             disk.write_sequence(sequence);
             let (to, envelope) = (NodeId(1), promise());
             let mut early = EarlyMessages::default();
-            early.released(&[Effect::Send { to, envelope }], &disk);
+            let effects = vec![Effect::Send { to, envelope }];
+            early.released(
+                &Batch {
+                    effects,
+                    ..Batch::default()
+                },
+                &disk,
+            );
             assert_eq!(early.violation.is_some(), is_violation);
         }
     }

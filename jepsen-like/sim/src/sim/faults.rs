@@ -18,14 +18,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Envelope;
-use hansa_consistency::request::{Applied, Reason, Refusal};
+use hansa_consistency::request::Applied;
+use hansa_consistency::unstable::{Envelope, Reason, Refusal};
 use hansa_jepsen_check::nemesis::{
     Action, Clock, Data, Disk, Layout, Nemesis, NodeIndex, Planned, Refused, Situation, Wire,
 };
 
 use super::node::Node;
-use super::world::{CLIENT_US, Todo, World};
+use super::world::{CLIENT_US, Scheduled, World};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::stranded;
 
 /// The start time of a plan, in microseconds of run time. All nodes are up by then.
 pub const PLAN_BEGINS_US: u64 = 1_000_000;
@@ -56,7 +60,7 @@ pub struct Faults {
     /// The messages that black holes are holding, by direction.
     held: BTreeMap<(NodeId, NodeId), Vec<Envelope>>,
     /// The events that wait for each paused node to resume, in order.
-    postponed: BTreeMap<NodeId, Vec<Todo>>,
+    postponed: BTreeMap<NodeId, Vec<Scheduled>>,
     /// Whether any node was ever paused or slowed down.
     hinders: bool,
 }
@@ -76,7 +80,7 @@ impl Faults {
     }
 
     /// Holds a message in a black hole, unless its buffer is full.
-    pub fn hold(&mut self, direction: (NodeId, NodeId), envelope: Envelope) {
+    pub(crate) fn withhold(&mut self, direction: (NodeId, NodeId), envelope: Envelope) {
         let held = self.held.entry(direction).or_default();
         if held.len() < HELD_MAX {
             held.push(envelope);
@@ -85,7 +89,7 @@ impl Faults {
 }
 
 /// Returns the error with which a node rejects requests after a disk failure.
-pub fn stranded(applied: Applied) -> Refusal {
+pub(crate) fn disk_failure(applied: Applied) -> Refusal {
     let message = "this node's disk failed or is full: ask another node";
     Refusal {
         applied,
@@ -99,7 +103,7 @@ impl World {
         self.faults.planned = planned.to_vec();
         for (place, it) in planned.iter().enumerate() {
             let at = PLAN_BEGINS_US + it.at.as_micros() as u64;
-            self.after(at, Todo::Planned(place));
+            self.schedule(at, Scheduled::Planned(place));
         }
     }
 
@@ -136,7 +140,7 @@ impl World {
             }
             Action::Start(node) => {
                 let node = self.at(node)?;
-                self.after(0, Todo::Restart(node));
+                self.schedule(0, Scheduled::Restart(node));
             }
             Action::Pause(node) => {
                 let node = self.at(node)?;
@@ -208,7 +212,7 @@ impl World {
             Wire::Reset => self.drop_link(from, to),
             Wire::HalfOpen => {
                 let noticed = self.random.between(NOTICED_US.0, NOTICED_US.1);
-                self.after(noticed, Todo::Noticed(from, to));
+                self.schedule(noticed, Scheduled::Noticed(from, to));
             }
             _ => {}
         }
@@ -220,7 +224,7 @@ impl World {
     fn release_held(&mut self, direction: (NodeId, NodeId)) {
         for envelope in self.faults.held.remove(&direction).unwrap_or_default() {
             let late = self.random.between(1_000, 50_000);
-            self.after(late, Todo::Arrive(direction.1, Box::new(envelope)));
+            self.schedule(late, Scheduled::Arrive(direction.1, Box::new(envelope)));
         }
     }
 
@@ -256,18 +260,23 @@ impl World {
     fn resume(&mut self, id: NodeId) {
         self.with(id, |node| node.paused = false);
         for todo in self.faults.postponed.remove(&id).unwrap_or_default() {
-            self.after(0, todo);
+            self.schedule(0, todo);
         }
     }
 
     /// Postpones an event if its node is paused or its throttled CPU is busy. Otherwise returns the event.
-    pub(super) fn postpone_if_blocked(&mut self, todo: Todo) -> Option<Todo> {
+    pub(super) fn postpone_if_blocked(&mut self, todo: Scheduled) -> Option<Scheduled> {
         if !self.faults.hinders {
             return Some(todo);
         }
         let id = match &todo {
-            Todo::Arrive(node, _) | Todo::Ask(node, ..) | Todo::Link(node, ..) => *node,
-            Todo::Release(node, life, _) | Todo::Wake(node, life) | Todo::Tick(node, life) => {
+            Scheduled::Arrive(node, _) | Scheduled::Ask(node, ..) | Scheduled::Link(node, ..) => {
+                *node
+            }
+            Scheduled::Release(node, life, _)
+            | Scheduled::Task(node, life, _)
+            | Scheduled::Wake(node, life)
+            | Scheduled::Tick(node, life) => {
                 let current = self.nodes.get(node).is_some_and(|n| n.life == *life);
                 current.then_some(*node)?
             }
@@ -284,13 +293,13 @@ impl World {
         }
         // A `Wake` is valid only at its exact time, so a postponed one becomes a `Tick`.
         let todo = match todo {
-            Todo::Wake(_, life) if node.wake_us == Some(now) => Todo::Tick(id, life),
-            Todo::Wake(..) => return None,
+            Scheduled::Wake(_, life) if node.wake_us == Some(now) => Scheduled::Tick(id, life),
+            Scheduled::Wake(..) => return None,
             todo => todo,
         };
         match node.paused {
             true => self.faults.postponed.entry(id).or_default().push(todo),
-            false => self.after(waits_us, todo),
+            false => self.schedule(waits_us, todo),
         }
         None
     }
@@ -306,8 +315,8 @@ impl World {
                 true => Applied::Maybe,
                 false => Applied::No,
             };
-            let refused = Box::new(Err(stranded(applied)));
-            self.after(CLIENT_US, Todo::Answer(number, refused));
+            let refused = Box::new(Err(disk_failure(applied)));
+            self.schedule(CLIENT_US, Scheduled::Answer(number, refused));
         }
     }
 
@@ -319,7 +328,7 @@ impl World {
         node.disk_fault = disk;
         // A node retries a full disk, but does not trust a failed disk again.
         if was_full && disk == Disk::Healthy && node.stranded {
-            self.after(SPACE_NOTICED_US, Todo::Restart(id));
+            self.schedule(SPACE_NOTICED_US, Scheduled::Restart(id));
         }
     }
 
@@ -347,7 +356,7 @@ impl World {
             }
             Data::FlipBit => {
                 let after = self.random.below(ROT_US_MAX);
-                self.after(after, Todo::Rot(id, place));
+                self.schedule(after, Scheduled::Rot(id, place));
                 Vec::new()
             }
             Data::Misdirect => {
@@ -387,7 +396,7 @@ impl World {
                 self.end_process(id, usize::MAX);
             }
         }
-        self.after(PLAN_BEGINS_US, Todo::Healed);
+        self.schedule(PLAN_BEGINS_US, Scheduled::Healed);
     }
 
     // --- the record

@@ -8,20 +8,25 @@
 use std::collections::BTreeMap;
 
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::effect::Note;
 use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record as Stored;
+use hansa_consistency::unstable::Effect;
 use hansa_consistency::value::State;
 use hansa_jepsen_check::history::{History, Record, Status};
 
-use super::client::is_written_by;
+use super::clients::is_written_by;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::forgotten_by;
 
 /// The number of leading hexadecimal digits in a register's version that hold its strong version.
 const STRONG_DIGITS: usize = 8;
 
 /// Returns the registers whose tombstones a step collects, with their strong versions. `disk` must not include the step's writes yet.
-pub fn forgotten_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
+pub(crate) fn collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
     if !effects
         .iter()
         .any(|it| matches!(it, Effect::Note(Note::DeletionForgotten)))

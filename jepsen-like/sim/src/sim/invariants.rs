@@ -18,11 +18,12 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
-use hansa_consistency::message::{Delegated, Envelope, Message};
+use hansa_consistency::message::Delegated;
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::{Envelope, Message};
 use hansa_consistency::version::{Ballot, Origin, Seq};
 
 /// The observed value and votes of one ballot. A vote may become durable before its proposal is observed.
@@ -47,7 +48,12 @@ pub struct Invariants {
 
 impl Invariants {
     /// Checks a message that leaves a node. Its hybrid clock must not exceed `clock_ms_max`.
-    pub fn sent(&mut self, topology: &Topology, envelope: &Envelope, clock_ms_max: u64) {
+    pub(crate) fn check_message(
+        &mut self,
+        topology: &Topology,
+        envelope: &Envelope,
+        clock_ms_max: u64,
+    ) {
         let ahead_ms = envelope.hlc.ms().saturating_sub(clock_ms_max);
         if ahead_ms > 0 {
             let node = envelope.from.0;

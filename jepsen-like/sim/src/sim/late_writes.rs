@@ -129,5 +129,5 @@ impl Late {
 }
 
 fn text(stamp: &Stamp) -> String {
-    super::client::etag(&State::etag_of(stamp, false)).unwrap_or_default()
+    super::clients::etag(&State::etag_of(stamp, false)).unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use hansa_jepsen_check::history::{Datum, Level, Op, Record, Status};
 use hansa_jepsen_check::workload::keyspaces::holds;
 
 use super::world::{PATIENCE_US, World, too_many_lost};
-use super::{client, shares, unrecoverable};
+use super::{clients, shares, unrecoverable};
 
 /// The first process number for the final reads. Each read uses its own process.
 const FIRST_PROCESS: u64 = 3_000_000;
@@ -44,13 +44,13 @@ pub fn demand(world: &mut World) -> Vec<String> {
         }
         for last in &keys {
             let key = last.key.as_deref().unwrap_or_default();
-            for (op, value, request) in client::strong_reads_in(world.shards(), key) {
+            for (op, value, request) in clients::strong_reads_in(world.shards(), key) {
                 process += 1;
                 let now_ns = world.now_us * 1000;
                 let mut record = Record::invoked(process, op, key, Level::Strong, now_ns);
                 record.value = value;
                 record.region = Some(here.clone());
-                world.read_at_end(record, request, node);
+                world.send_final_read(record, request, node);
             }
         }
         wait(world);
@@ -98,14 +98,15 @@ fn withdraw_remainders(world: &mut World, finals: &[Record], mut process: u64) -
     let before = world.history.records.len();
     for ((key, left), status) in left.into_iter().zip(statuses.iter().cycle()) {
         let value = Datum::Integer(-left);
-        let Some(request) = client::request_in(world.shards(), Op::Stock, key, Some(&value)) else {
+        let Some(request) = clients::request_in(world.shards(), Op::Stock, key, Some(&value))
+        else {
             continue;
         };
         process += 1;
         let now_ns = world.now_us * 1000;
         let mut record = Record::invoked(process, Op::Stock, key, Level::Eventual, now_ns);
         record.value = Some(value);
-        world.read_at_end(record, request, status.node);
+        world.send_final_read(record, request, status.node);
     }
     wait(world);
     let taken = world.history.records[before..].iter();

@@ -26,7 +26,7 @@ use hansa_consistency::session::Context;
 use hansa_consistency::version::{Ballot, Dot};
 use hansa_jepsen_check::history::{DISK_LOST, History, Level, Op, Record, Status};
 
-use super::client;
+use super::clients;
 use super::disk::LostEntry;
 use super::node::Node;
 use super::several::key_of;
@@ -211,10 +211,10 @@ impl Lost {
 
     /// Returns whether the entry belongs to an acknowledged write, given the clock value in the write's reply.
     fn made_by(&self, record: &Record, named: Option<Hlc>) -> bool {
-        let requested = self.request.map(client::id_text);
+        let requested = self.request.map(clients::id_text);
         let same = named == Some(self.hlc)
             || (requested.is_some() && requested.as_ref() == record.request_id.as_ref());
-        let is_written = |it: &Change| client::is_written_by(record)(&it.row);
+        let is_written = |it: &Change| clients::is_written_by(record)(&it.row);
         same && self.changes.iter().any(is_written)
     }
 

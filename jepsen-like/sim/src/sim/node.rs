@@ -1,53 +1,41 @@
-//! One simulated node: the real replica with a simulated disk and clock. As in the real driver, a step's output is held
-//! until all earlier writes are synced, except for a read that used no unsynced data and for the early messages of the strong
-//! register. A crash can therefore lose a vote after messages of its step have left.
+//! One simulated node: the real replica with a simulated disk and clock. This file starts, stops and damages the node, and
+//! `node/driver.rs` runs its replica.
+
+mod driver;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::effect::Effect;
-use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
-use hansa_consistency::layout;
 use hansa_consistency::limits::{CLOCK_RESERVE_MS, CLOCKS_HEARD_MS};
-use hansa_consistency::message::{Envelope, Message, Need, Transfer};
 use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::port::{Damaged, Family, Write};
-use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::{
     BatchSizes, Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::Event;
 use hansa_consistency::value::State;
 use hansa_jepsen_check::nemesis::{Clock, Disk as DiskFault};
 
+pub(crate) use self::driver::Batch;
+use self::driver::Driver;
 use super::disk::{self, Disk, LostEntry};
-use super::early_messages::{EarlyMessages, promise_in, synced_sequence};
-use super::forgotten::forgotten_by;
+use super::early_messages::EarlyMessages;
+use super::predictions::Predictions;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::Said;
 
 /// Wall time at the start of a run, milliseconds since 1970.
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
-/// The sequence file is synced at least this often even without votes, microseconds.
-const SEQUENCE_EVERY_US: u64 = 100_000;
 /// How long a node's clock report stays valid at its peers, in microseconds: half a second in transit, plus the time until the node
 /// is considered silent.
 const CLOCK_REPORT_VALID_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
-
-/// The output of a step, which is released when its group is synced.
-#[derive(Debug)]
-pub struct Said {
-    /// The newest group that must be durable first.
-    pub group: u64,
-    /// The effects, in order.
-    pub effects: Vec<Effect>,
-    /// The store sequence to sync first, if the effects include a vote.
-    pub sequence: Option<u64>,
-    /// The values that the step accepted, which count as votes once they are durable.
-    pub accepted: Vec<(Row, Accepted)>,
-}
 
 /// The effect of a crash on synced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,39 +70,6 @@ pub(super) enum BackgroundWork {
     Transfer,
     /// A promise has left the node before its sync.
     Promise,
-}
-
-impl BackgroundWork {
-    /// The work whose progress a write records.
-    fn of_write(write: &Write) -> Option<BackgroundWork> {
-        let kinds = [
-            (layout::LOST, BackgroundWork::LossRecovery),
-            (layout::SNAPSHOT, BackgroundWork::RowCopy),
-            (layout::FORGOTTEN, BackgroundWork::TombstoneCollection),
-            (layout::STAGE, BackgroundWork::Stage),
-            (layout::SEALS, BackgroundWork::Seal),
-            (layout::HISTORY, BackgroundWork::History),
-        ];
-        if write.family != Family::Meta || write.value.is_none() {
-            return None;
-        }
-        let kind = kinds.into_iter().find(|it| write.key.starts_with(it.0));
-        kind.map(|it| it.1)
-    }
-}
-
-/// Whether a write starts, continues or ends work whose stored progress may be wrong only for a moment.
-fn needs_store_check(write: &Write) -> bool {
-    let prefixes = [layout::CONFIGURATION, layout::LEAVING, layout::SNAPSHOT];
-    write.family == Family::Meta && prefixes.iter().any(|it| write.key.starts_with(it))
-}
-
-/// Whether an effect requests votes after a data loss.
-fn requests_votes(effect: &Effect) -> bool {
-    let Effect::Send { envelope, .. } = effect else {
-        return false;
-    };
-    matches!(&envelope.message, Message::Transfer(Transfer::Fetch(it)) if matches!(it.need, Need::Votes(_)))
 }
 
 /// A copy of a node's data directory.
@@ -169,6 +124,8 @@ pub struct Node {
     /// Whether its last step was the first since startup to request votes after a data loss.
     pub(super) begins_vote_recovery: bool,
     has_requested_votes: bool,
+    /// The check of the predicted reads, if this run has it.
+    pub(super) predictions: Option<Predictions>,
     /// The messages that left before a sync.
     pub(super) early: EarlyMessages,
     /// The active disk fault.
@@ -200,8 +157,7 @@ pub struct Node {
     boot: Duration,
     start: u64,
     incarnation: u32,
-    sequence: u64,
-    sequence_synced_us: u64,
+    driver: Driver,
 }
 
 impl Node {
@@ -236,6 +192,7 @@ impl Node {
             check_due_us: 0,
             begins_vote_recovery: false,
             has_requested_votes: false,
+            predictions: None,
             early: EarlyMessages::default(),
             disk_fault: DiskFault::Healthy,
             stranded: false,
@@ -252,8 +209,7 @@ impl Node {
             boot,
             start: 0,
             incarnation,
-            sequence: 0,
-            sequence_synced_us: 0,
+            driver: Driver::default(),
         }
     }
 
@@ -325,12 +281,13 @@ impl Node {
         let opened = self.opened(lost || self.rebuilt || self.renewed);
         let replica = Replica::open(config, opened, seed, self.now(now_us), &self.disk);
         let mut replica = replica.map_err(|error| error.to_string())?;
-        replica.set_batch_sizes(self.batches);
+        let resize = Event::Resize(Box::new(self.batches));
+        replica.handle(self.now(now_us), resize, &self.disk, &mut Vec::new());
         self.greeted = replica.status(self.now(now_us)).hlc;
         let lost_data = self.lost_data || self.renewed;
         self.early.restarted(&replica, &self.disk, lost_data);
         self.replica = Some(replica);
-        self.sequence = stored;
+        self.driver = Driver::new(rules, stored);
         self.wake_us = None;
         self.has_requested_votes = false;
         self.stranded = false;
@@ -344,6 +301,7 @@ impl Node {
 
     /// Ends the process without a power cut. The oldest `handed_over` unsynced groups survive.
     pub fn end(&mut self, handed_over: usize) {
+        self.end_batch();
         self.replica = None;
         self.life += 1;
         self.release_us = 0;
@@ -479,111 +437,4 @@ impl Node {
     fn renew_incarnation(&mut self) {
         self.incarnation = self.incarnation.wrapping_mul(31).wrapping_add(7).max(1);
     }
-
-    /// Processes an event. Returns the effects that may leave immediately, and the output that must wait for a sync.
-    pub fn step(&mut self, now_us: u64, event: Event) -> (Vec<Effect>, Option<Said>) {
-        let now = self.now(now_us);
-        let Some(replica) = &mut self.replica else {
-            return (Vec::new(), None);
-        };
-        let is_transfer =
-            matches!(&event, Event::Received(it) if matches!(it.message, Message::Transfer(_)));
-        self.work = is_transfer.then_some(BackgroundWork::Transfer);
-        let mut effects = Vec::new();
-        self.disk.take_touched_pending();
-        replica.step(now, event, &self.disk, &mut effects);
-        let touched = self.disk.take_touched_pending();
-        self.begins_vote_recovery = !self.has_requested_votes && effects.iter().any(requests_votes);
-        self.has_requested_votes |= self.begins_vote_recovery;
-        let needs_check = |effect: &Effect| matches!(effect, Effect::Persist(writes) if writes.iter().any(needs_store_check));
-        if self.begins_vote_recovery || effects.iter().any(needs_check) {
-            self.check_due_us = 0;
-            // Not taken from the writes, because a faulty node might not record the deletion.
-            if replica.status(now).moves.shards_deleting > 0 {
-                self.work = Some(BackgroundWork::ShardDeletion);
-            }
-        }
-        self.forgotten = forgotten_by(&effects, &self.disk);
-        let (mut at_once, mut said) = (Vec::new(), Vec::new());
-        let mut votes = false;
-        let mut accepted = Vec::new();
-        let earlier = self.disk.newest();
-        for effect in effects {
-            match effect {
-                Effect::Persist(writes) => {
-                    accepted.extend(writes.iter().filter_map(vote_of));
-                    let recorded = writes.iter().filter_map(BackgroundWork::of_write);
-                    self.work = recorded.chain(self.work).min();
-                    self.disk.write(&writes);
-                    self.logged
-                        .extend(writes.into_iter().filter(|it| it.family == Family::Log));
-                }
-                Effect::StoreSequence { sequence, counted } => {
-                    self.sequence = sequence;
-                    votes |= counted;
-                }
-                Effect::Wake(at) => {
-                    self.wake_us = Some(at.saturating_sub(self.boot).as_micros() as u64)
-                }
-                Effect::Reply { waits: false, .. } | Effect::Note(_) if !touched => {
-                    at_once.push(effect);
-                }
-                Effect::Send { to, envelope } => match self.leaves_early(&envelope, earlier) {
-                    true => at_once.push(Effect::Send { to, envelope }),
-                    false => said.push(Effect::Send { to, envelope }),
-                },
-                other => said.push(other),
-            }
-        }
-        if self.early.violation.is_some() {
-            self.check_due_us = 0;
-        }
-        let group = self.disk.newest();
-        let sequence = self.sequence_for(now_us, votes, &said);
-        let said = (!said.is_empty() || !self.disk.is_clean()).then_some(Said {
-            group,
-            effects: said,
-            sequence,
-            accepted,
-        });
-        (at_once, said)
-    }
-
-    /// Whether a message leaves without waiting for a sync. If it does, it is checked against the disk. `earlier` is the newest group
-    /// before the message's step.
-    fn leaves_early(&mut self, envelope: &Envelope, earlier: u64) -> bool {
-        // The first test is cheaper, and rejects most messages.
-        if !envelope.may_leave_early(self.disk.sequence_file())
-            || !envelope.may_leave_early(synced_sequence(&self.disk))
-        {
-            return false;
-        }
-        self.early.sent(envelope, &self.disk, earlier);
-        if promise_in(&envelope.message).is_some() {
-            self.work.get_or_insert(BackgroundWork::Promise);
-        }
-        true
-    }
-
-    /// Returns the sequence to sync before a group's output leaves: always if the output has votes, and otherwise periodically.
-    fn sequence_for(&mut self, now_us: u64, votes: bool, said: &[Effect]) -> Option<u64> {
-        let vote = |effect: &Effect| matches!(effect, Effect::Send { envelope, .. } if envelope.message.is_vote());
-        let due = now_us >= self.sequence_synced_us + SEQUENCE_EVERY_US;
-        if !due && !votes && !said.iter().any(vote) {
-            return None;
-        }
-        self.sequence_synced_us = now_us;
-        Some(self.sequence)
-    }
-}
-
-/// The ballot that a write accepts, if it is an acceptor's record.
-fn vote_of(write: &Write) -> Option<(Row, Accepted)> {
-    if write.family != Family::Slot {
-        return None;
-    }
-    let (row, part) = layout::slot_row(&write.key)?;
-    let accepted = Accepted::from_slot_record(write.value.as_ref()?).ok();
-    let accepted = accepted.filter(|_| part == layout::ACCEPTED)?;
-    Some((row, accepted))
 }

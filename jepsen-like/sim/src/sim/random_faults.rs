@@ -1,15 +1,15 @@
 //! Chooses faults at random during a run, using the profile's weights. `faults.rs` executes them as ordinary actions.
 //! Unlike planned faults, they adapt to topology changes, and do not require any region to stay available.
 
-use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::unstable::Event;
 use hansa_consistency::version::ShardEpoch;
 use hansa_jepsen_check::history::{Datum, Op, Record, Status};
 use hansa_jepsen_check::nemesis::{Action, Clock, Data, Wire};
 use hansa_jepsen_check::random::Random;
 
 use super::network::CUT;
-use super::world::{Todo, World};
+use super::world::{Scheduled, World};
 
 /// The process number under which faults are recorded.
 const NEMESIS_PROCESS: u64 = 2_000_000;
@@ -44,7 +44,7 @@ impl World {
     pub(super) fn schedule_fault(&mut self, after_us: u64) {
         let mean = self.profile.fault_every_us.max(1);
         let pause = self.drawn.random.between(mean / 4, mean * 2);
-        self.after(after_us + pause, Todo::Strike(None));
+        self.schedule(after_us + pause, Scheduled::Strike(None));
     }
 
     /// Draws and starts a fault: either the next regular fault, or an extra fault `among` some nodes. An extra fault never
@@ -68,7 +68,7 @@ impl World {
         for (after_us, action) in fault {
             match after_us {
                 0 => self.do_drawn(action),
-                _ => self.after(after_us, Todo::Drawn(action)),
+                _ => self.schedule(after_us, Scheduled::Drawn(action)),
             }
         }
     }
@@ -186,7 +186,7 @@ impl World {
         };
         if let Some(shard) = random.pick(&shards).copied() {
             self.note_drawn(format!("{epoch:?} of {shard:?}"));
-            self.feed(id, Event::AdoptEpoch { shard, epoch });
+            self.deliver(id, Event::AdoptEpoch { shard, epoch });
         }
     }
 

@@ -543,7 +543,7 @@ impl Surroundings<'_> {
     ) -> Option<(&Node, Resolved)> {
         let node = self.nodes.get(&id).filter(|it| it.disk.is_clean())?;
         let (replica, now) = (node.replica.as_ref()?, node.now(self.now_us));
-        Some((node, replica.resolved(now, keyspace, level).ok()?))
+        Some((node, replica.resolved_times(now, keyspace, level).ok()?))
     }
 
     /// Finds a replica that has not lost data but has neither this version nor a newer one.

@@ -155,6 +155,9 @@ fn simulate_and_count(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (R
         report("cleanup", text);
     }
     world.check_stores();
+    for text in world.observer.violations() {
+        report("wire", text.clone());
+    }
     for text in world.failures.iter().chain(world.invariants.violations()) {
         report("invariant", text.clone());
     }

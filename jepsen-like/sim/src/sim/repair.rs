@@ -6,10 +6,10 @@ pub(super) mod differences;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
+use hansa_consistency::unstable::Event;
 
 use super::world::World;
 
@@ -32,7 +32,7 @@ pub fn demand(world: &mut World, chance: u64) -> Vec<String> {
         return Vec::new();
     };
     let harmed = node.disk.harm_rows(chance);
-    world.feed(leader, Event::Repair { mend: true });
+    world.deliver(leader, Event::Repair { mend: true });
     let deadline = world.now_us + world.sizes().time_limit_us(WITHIN_US);
     while world.now_us < deadline {
         world.run_until(world.now_us + LOOK_US);

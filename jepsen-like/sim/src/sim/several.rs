@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyRange, Order, Row, ShardId};
-use hansa_consistency::request::{
-    Answer, Command, Found, Level, Refusal, Reply, Request, Scan, ScannedRow,
-};
+use hansa_consistency::request::{Found, Level, ScannedRow};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Refusal, Reply, Request, Scan};
 use hansa_jepsen_check::history::range::ScanRange;
 use hansa_jepsen_check::history::{Datum, Held, Op, ROW_TWICE, Record};
 use hansa_jepsen_check::workload::{keyspaces, split_row};
 
-use super::client::{self, REGISTERS, SHARDS, split_key};
+use super::clients::{self, REGISTERS, SHARDS, split_key};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::Step;
 
 /// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
 const PAGE: usize = 2;
@@ -70,7 +73,7 @@ struct Walk {
 
 /// The next step after a reply.
 #[derive(Debug)]
-pub enum Step {
+pub(crate) enum Progress {
     /// Other requests are still pending.
     Wait,
     /// Send this request. The flag is `true` if it starts the next page, which the client must request.
@@ -116,14 +119,17 @@ impl Several {
     }
 
     /// Returns the initial requests. `number` allocates their request numbers.
-    pub fn begin(&mut self, mut number: impl FnMut() -> u64) -> Vec<(u64, Request)> {
+    pub(crate) fn first_requests(
+        &mut self,
+        mut number: impl FnMut() -> u64,
+    ) -> Vec<(u64, Request)> {
         let (shards, level, context) = (self.shards, self.level, self.context.clone());
         match &mut self.way {
             Way::SideBySide { keys, asked } => {
                 let all = std::mem::take(keys).into_iter();
                 let requests = all.filter_map(|key| {
                     let (keyspace, name) = split_key(&key);
-                    let command = Command::Get(client::row_in(shards, keyspace, name, None)?);
+                    let command = Command::Get(clients::row_in(shards, keyspace, name, None)?);
                     let number = number();
                     asked.insert(number, key);
                     Some((number, request(command, level, context.clone())))
@@ -139,7 +145,7 @@ impl Several {
 
     /// Returns the rows and versions in the reply to one request. Returns nothing at level strong.
     #[must_use]
-    pub fn shown(&self, number: u64, reply: &Reply) -> Vec<(Row, Bytes)> {
+    pub(crate) fn rows_shown(&self, number: u64, reply: &Reply) -> Vec<(Row, Bytes)> {
         match (&reply.answer, &self.way) {
             _ if self.level == Level::Strong => Vec::new(),
             (Answer::Page { rows, .. }, _) => {
@@ -148,8 +154,9 @@ impl Several {
             }
             (Answer::Read { etag, .. }, Way::SideBySide { asked, .. }) => {
                 let key = asked.get(&number).map(|key| split_key(key));
-                let row = key
-                    .and_then(|(keyspace, name)| client::row_in(self.shards, keyspace, name, None));
+                let row = key.and_then(|(keyspace, name)| {
+                    clients::row_in(self.shards, keyspace, name, None)
+                });
                 row.map(|row| (row, etag.clone())).into_iter().collect()
             }
             _ => Vec::new(),
@@ -157,10 +164,10 @@ impl Several {
     }
 
     /// Processes the reply to one request.
-    pub fn answered(&mut self, number: u64, result: &Result<Reply, Refusal>) -> Step {
+    pub(crate) fn on_reply(&mut self, number: u64, result: &Result<Reply, Refusal>) -> Progress {
         let reply = match result {
             Ok(reply) => reply,
-            Err(refusal) => return Step::Done(Box::new(Err(refusal.clone()))),
+            Err(refusal) => return Progress::Done(Box::new(Err(refusal.clone()))),
         };
         let side_by_side = matches!(self.way, Way::SideBySide { .. });
         match &mut self.sum {
@@ -173,7 +180,7 @@ impl Several {
                     self.rows.insert(key, held(found, etag));
                 }
                 if !asked.is_empty() {
-                    return Step::Wait;
+                    return Progress::Wait;
                 }
                 None
             }
@@ -203,10 +210,10 @@ impl Several {
         match (next, self.sum.take()) {
             (Some((next, by_client)), sum) => {
                 self.sum = sum;
-                Step::Ask(Box::new(next), by_client)
+                Progress::Ask(Box::new(next), by_client)
             }
-            (None, Some(sum)) => Step::Done(Box::new(Ok(sum))),
-            (None, None) => Step::Wait,
+            (None, Some(sum)) => Progress::Done(Box::new(Ok(sum))),
+            (None, None) => Progress::Wait,
         }
     }
 
@@ -349,7 +356,7 @@ fn held(found: &Found, etag: &Bytes) -> Held {
     };
     Held {
         value,
-        etag: client::etag(etag),
+        etag: clients::etag(etag),
     }
 }
 

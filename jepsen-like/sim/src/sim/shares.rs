@@ -12,7 +12,7 @@ use hansa_consistency::value::{Quota, State};
 use hansa_jepsen_check::history;
 use hansa_jepsen_check::workload::keyspaces::holds;
 
-use super::client;
+use super::clients;
 use super::node::Node;
 use super::world::World;
 
@@ -36,8 +36,8 @@ pub(super) fn demand(world: &mut World) -> Vec<String> {
 
 fn uneven_quotas(world: &World, keys: &BTreeSet<String>) -> Vec<String> {
     let uneven = |key: &String| {
-        let (keyspace, name) = client::split_key(key);
-        let row = client::row_in(world.shards(), keyspace, name, None)?;
+        let (keyspace, name) = clients::split_key(key);
+        let row = clients::row_in(world.shards(), keyspace, name, None)?;
         let mut quotas = world.nodes.values().filter_map(|it| stored(it, &row));
         let excess = quotas.find_map(|quota| excess(world.topology(), &row, &quota))?;
         Some(format!("the shares of {key} are not spread: {excess}"))

@@ -6,7 +6,7 @@
 use hansa_consistency::replica::BatchSizes;
 use hansa_jepsen_check::random::Random;
 
-use super::client::SHARDS;
+use super::clients::SHARDS;
 
 /// Small batches extend the time that the cluster has for background work by this factor.
 const SMALL_BATCH_PATIENCE: u64 = 5;

@@ -50,6 +50,9 @@ pub(super) fn check_node(node: &Node, now_us: u64) -> Option<(&'static str, Stri
     if let Some(violation) = &node.early.violation {
         return Some(("early_messages", located(violation.clone())));
     }
+    if let Some(violation) = node.predictions.as_ref().and_then(|it| it.violation()) {
+        return Some(("predictions", located(violation)));
+    }
     let replica = node.replica.as_ref()?;
     if node.disk.is_damaged() || node.disk.hides_pending {
         return None;

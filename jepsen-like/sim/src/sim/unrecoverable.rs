@@ -6,7 +6,7 @@ use hansa_consistency::key::ShardId;
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::{ChangeLevel, Obstacle};
-use hansa_consistency::request::Reason;
+use hansa_consistency::unstable::Reason;
 
 use super::node::Node;
 use super::world::World;
@@ -43,7 +43,7 @@ fn violation(world: &World, node: &Node) -> Option<String> {
         _ => Vec::new(),
     };
     let is_rejected = |shard: &ShardId| {
-        let stream = replica.resolved(now, shard.keyspace, ChangeLevel::Eventual);
+        let stream = replica.resolved_times(now, shard.keyspace, ChangeLevel::Eventual);
         stream.is_err_and(|it| it.reason == Reason::Damaged)
     };
     let reported = replica.unrecoverable_shards();

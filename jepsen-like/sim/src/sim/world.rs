@@ -2,6 +2,8 @@
 //!
 //! [`World`] executes events in time order, so the same seed gives the same run. The files in `world/` extend it:
 //!
+//! - `scheduled.rs`: the events in the queue.
+//! - `steps.rs`: steps a node, syncs its batches and executes its effects.
 //! - `answers.rs`: collects the replies to multi-request operations, and checks replies.
 //! - `cancelling.rs`: cancels client operations at random.
 //! - `caps.rs`: restores the caps on requests before the final reads.
@@ -20,21 +22,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{FORMAT_4, FORMAT_CONFIGURED};
-use hansa_consistency::effect::{Effect, Note};
-use hansa_consistency::event::Event;
+use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_consistency::message::{Envelope, Message, Run};
+use hansa_consistency::message::Run;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::quorum::majority;
-use hansa_consistency::request::{Applied, Refusal, Reply, Request};
+use hansa_consistency::request::Applied;
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::{Envelope, Event, Message, Refusal, Reply, Request};
 use hansa_jepsen_check::history::{History, Record, Status};
-use hansa_jepsen_check::nemesis::{Action, Layout, Wire};
+use hansa_jepsen_check::nemesis::{Layout, Wire};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Generator;
 
-use super::client::{self, Asked, Open, Process};
+use super::clients::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
 use super::fences::Fences;
 use super::forgotten::Forgotten;
@@ -42,13 +44,17 @@ use super::invariants::Invariants;
 use super::late_writes::Late;
 use super::loss::Losses;
 use super::network::{Network, Parcel};
-use super::node::{EPOCH_MS, Node, Said};
+use super::node::{EPOCH_MS, Node};
+use super::predictions::Predictions;
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
 use super::sizes::Sizes;
-use super::stores;
 use super::wire::Observer;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::Todo;
 
 mod answers;
 mod cancelling;
@@ -61,54 +67,10 @@ mod evictions;
 mod interruptions;
 mod moves;
 mod reading;
+mod scheduled;
+mod steps;
 pub(super) use end::too_many_lost;
-
-/// A scheduled event.
-#[derive(Debug)]
-pub enum Todo {
-    /// A message arrives.
-    Arrive(NodeId, Box<Envelope>),
-    /// A group is synced, so the step's output may leave the node.
-    Release(NodeId, u64, Box<Said>),
-    /// A replica's timer fires.
-    Wake(NodeId, u64),
-    /// A client acts.
-    Act(usize),
-    /// A client gives up on an operation, for this reason.
-    GiveUp(u64, &'static str),
-    /// A request reaches a node.
-    Ask(NodeId, u64, Box<Request>),
-    /// An answer reaches a client.
-    Answer(u64, Box<Result<Reply, Refusal>>),
-    /// A random fault is drawn, among these nodes or all nodes.
-    Strike(Option<Vec<NodeId>>),
-    /// A delayed action of a random fault is due.
-    Drawn(Action),
-    /// A node comes up again.
-    Restart(NodeId),
-    /// A node learns that a link is up or down.
-    Link(NodeId, NodeId, bool),
-    /// The planned action with this index is due.
-    Planned(usize),
-    /// A timer that was postponed while its node was paused or throttled.
-    Tick(NodeId, u64),
-    /// A half-open connection is detected.
-    Noticed(NodeId, NodeId),
-    /// A record at rest is damaged.
-    Rot(NodeId, u64),
-    /// All nodes have recovered after healing.
-    Healed,
-    /// A random node starts a repair.
-    Compare,
-    /// A random node proposes the next configuration.
-    Configure,
-    /// A random node proposes a topology change.
-    Move,
-    /// A node continues merging the late rows of its outdated stores.
-    MergeLate(NodeId, u64),
-    /// The change stream readers read.
-    Read,
-}
+pub(crate) use scheduled::Scheduled;
 
 /// The maximum delay of a late duplicate message, in microseconds.
 const STRAGGLER_US_MAX: u64 = 3_000_000;
@@ -123,6 +85,8 @@ const LINK_AGAIN_US: u64 = 100_000;
 /// Time between two checks of a node's store, and from its startup to the first check, in microseconds.
 const STORE_CHECK_US: u64 = 1_000_000;
 const FIRST_STORE_CHECK_US: u64 = 300_000;
+/// One in this many seeds checks the predicted reads, which does not change a run but slows it down.
+const PREDICTIONS_EVERY: u64 = 1;
 /// Number of the process that reads final states.
 const FINAL_PROCESS: u64 = 1_000_000;
 
@@ -131,7 +95,7 @@ pub struct World {
     /// Microseconds of the run.
     pub now_us: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    todos: BTreeMap<u64, Todo>,
+    todos: BTreeMap<u64, Scheduled>,
     next_todo: u64,
     /// The generator for all random choices except faults.
     pub random: Random,
@@ -243,6 +207,9 @@ impl World {
                 let boot = Duration::from_millis(random.between(0, 1_000_000));
                 let mut node = Node::new(*id, *region, skew, incarnation, boot);
                 node.retention = profile.retention;
+                node.predictions = seed
+                    .is_multiple_of(PREDICTIONS_EVERY)
+                    .then(Predictions::default);
                 nodes.insert(*id, node);
             }
         }
@@ -299,26 +266,26 @@ impl World {
     fn begin(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in &ids {
-            self.after(0, Todo::Restart(*id));
+            self.schedule(0, Scheduled::Restart(*id));
         }
         for index in 0..self.processes.len() {
             let start = self.random.between(300_000, 900_000);
-            self.after(start, Todo::Act(index));
+            self.schedule(start, Scheduled::Act(index));
         }
         if self.profile.compare_us > 0 {
-            self.after(self.profile.compare_us, Todo::Compare);
+            self.schedule(self.profile.compare_us, Scheduled::Compare);
         }
         if self.profile.configure_us > 0 {
-            self.after(self.profile.configure_us, Todo::Configure);
+            self.schedule(self.profile.configure_us, Scheduled::Configure);
         }
         if self.profile.configure_us + self.profile.move_us == 0 {
-            self.after(
+            self.schedule(
                 self.profile.upgraded_us + configure::BEGUN_AFTER_US,
-                Todo::Configure,
+                Scheduled::Configure,
             );
         }
         if self.profile.move_us > 0 {
-            self.after(self.profile.move_us, Todo::Move);
+            self.schedule(self.profile.move_us, Scheduled::Move);
         }
         self.schedule_fault(FIRST_FAULT_US);
     }
@@ -326,15 +293,15 @@ impl World {
     fn compare(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         if let Some(node) = self.random.pick(&ids) {
-            self.feed(*node, Event::Repair { mend: true });
+            self.deliver(*node, Event::Repair { mend: true });
         }
         if self.now_us < self.load_until_us {
-            self.after(self.profile.compare_us, Todo::Compare);
+            self.schedule(self.profile.compare_us, Scheduled::Compare);
         }
     }
 
     /// Schedules an event.
-    pub fn after(&mut self, delay_us: u64, todo: Todo) {
+    pub(crate) fn schedule(&mut self, delay_us: u64, todo: Scheduled) {
         let number = self.next_todo;
         self.next_todo += 1;
         self.queue.push(Reverse((self.now_us + delay_us, number)));
@@ -356,162 +323,55 @@ impl World {
         self.now_us = until_us;
     }
 
-    fn happen(&mut self, todo: Todo) {
+    fn happen(&mut self, todo: Scheduled) {
         let Some(todo) = self.postpone_if_blocked(todo) else {
             return;
         };
         match todo {
-            Todo::Arrive(node, envelope) => self.feed(node, Event::Received(*envelope)),
-            Todo::Release(node, life, said) => self.release(node, life, *said),
-            Todo::Wake(node, life) => {
+            Scheduled::Arrive(node, envelope) => self.deliver(node, Event::Received(*envelope)),
+            Scheduled::Release(node, life, batch) => self.release(node, life, *batch),
+            Scheduled::Task(node, life, task) => self.run_task(node, life, task),
+            Scheduled::Scrub(node) => self.scrub(node),
+            Scheduled::Wake(node, life) => {
                 let wanted = self.nodes.get(&node).map(|n| (n.life, n.wake_us));
                 if wanted == Some((life, Some(self.now_us))) {
-                    self.feed(node, Event::Tick);
+                    self.deliver(node, Event::Tick);
                 }
             }
-            Todo::Act(process) => self.act(process),
-            Todo::GiveUp(number, why) => self.give_up(number, why),
-            Todo::Ask(node, number, request) => self.ask(node, number, *request),
-            Todo::Answer(number, result) => self.answered(number, *result),
-            Todo::Strike(among) => self.strike(among),
-            Todo::Drawn(action) => self.do_drawn(action),
-            Todo::Restart(node) => self.restart(node),
+            Scheduled::Act(process) => self.act(process),
+            Scheduled::GiveUp(number, why) => self.give_up(number, why),
+            Scheduled::Ask(node, number, request) => self.ask(node, number, *request),
+            Scheduled::Answer(number, result) => self.answered(number, *result),
+            Scheduled::Strike(among) => self.strike(among),
+            Scheduled::Drawn(action) => self.do_drawn(action),
+            Scheduled::Restart(node) => self.restart(node),
             // A node that is down accepts no connections.
-            Todo::Link(_, peer, true)
+            Scheduled::Link(_, peer, true)
                 if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
-            Todo::Link(node, peer, true) if !self.network.connects(node, peer) => {
-                self.after(LINK_AGAIN_US, Todo::Link(node, peer, true));
+            Scheduled::Link(node, peer, true) if !self.network.connects(node, peer) => {
+                self.schedule(LINK_AGAIN_US, Scheduled::Link(node, peer, true));
             }
-            Todo::Planned(place) => self.carry_out(place),
-            Todo::Tick(node, life) => {
+            Scheduled::Planned(place) => self.carry_out(place),
+            Scheduled::Tick(node, life) => {
                 if self.nodes.get(&node).is_some_and(|n| n.life == life) {
-                    self.feed(node, Event::Tick);
+                    self.deliver(node, Event::Tick);
                 }
             }
-            Todo::Noticed(from, to) => self.notice(from, to),
-            Todo::Rot(node, place) => {
-                if let Some(node) = self.nodes.get_mut(&node) {
-                    node.disk.damage_in_use(place);
-                }
-            }
-            Todo::Healed => self.note_healed(),
-            Todo::Compare => self.compare(),
-            Todo::Read => self.read_changes(),
-            Todo::Configure => self.configure(),
-            Todo::Move => self.propose_move(),
-            Todo::MergeLate(node, life) => self.merge_late(node, life),
-            Todo::Link(node, peer, up) => self.feed(
+            Scheduled::Noticed(from, to) => self.notice(from, to),
+            Scheduled::Rot(node, place) => self.rot(node, place),
+            Scheduled::Healed => self.note_healed(),
+            Scheduled::Compare => self.compare(),
+            Scheduled::Read => self.read_changes(),
+            Scheduled::Configure => self.configure(),
+            Scheduled::Move => self.propose_move(),
+            Scheduled::MergeLate(node, life) => self.merge_late(node, life),
+            Scheduled::Link(node, peer, up) => self.deliver(
                 node,
                 match up {
                     true => Event::LinkUp(peer),
                     false => Event::LinkDown(peer),
                 },
             ),
-        }
-    }
-
-    /// Passes an event to a running replica, and schedules the resulting events.
-    pub fn feed(&mut self, id: NodeId, event: Event) {
-        self.note_copy(id, &event);
-        let now = self.now_us;
-        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.replica.is_some()) else {
-            return;
-        };
-        self.steps += 1;
-        let (at_once, said) = node.step(now, event);
-        let (life, wake) = (node.life, node.wake_us);
-        self.losses.observe(node, now);
-        let work = node.work;
-        if now >= node.check_due_us && self.store_violation.is_none() {
-            node.check_due_us = now + STORE_CHECK_US;
-            self.store_violation = stores::check_node(node, now);
-        }
-        self.forgotten
-            .note(now * 1000, std::mem::take(&mut node.forgotten));
-        self.late
-            .logged(now * 1000, &std::mem::take(&mut node.logged));
-        if let Some(work) = work {
-            self.plan_interruption(id, work);
-        }
-        for effect in at_once {
-            self.leave(id, effect);
-        }
-        if let Some(said) = said {
-            let node = self.nodes.get_mut(&id);
-            let Some(node) = node else { return };
-            let sync = match node.disk.is_clean() {
-                true => 0,
-                false => self.random.between(200, 2_000) + node.sync_takes_longer_us(),
-            };
-            let at = (now + sync).max(node.release_us);
-            node.release_us = at;
-            self.after(at - now, Todo::Release(id, life, Box::new(said)));
-        }
-        if let Some(at) = wake {
-            let at = at.max(now + 1);
-            if let Some(node) = self.nodes.get_mut(&id) {
-                node.wake_us = Some(at);
-            }
-            self.after(at - now, Todo::Wake(id, life));
-        }
-    }
-
-    fn release(&mut self, id: NodeId, life: u64, said: Said) {
-        let Some(node) = self.nodes.get_mut(&id).filter(|n| n.life == life) else {
-            return;
-        };
-        if node.disk_fails() {
-            self.strand(id);
-            return;
-        }
-        if !self.profile.lying_sync {
-            node.disk.sync(said.group);
-            if let Some(sequence) = said.sequence.filter(|_| !self.profile.sequence_late) {
-                node.disk.write_sequence(sequence);
-            }
-            // A node cannot see that its disk ignores syncs, so that fault is left to the history checkers.
-            node.early.released(&said.effects, &node.disk);
-        }
-        for (row, vote) in &said.accepted {
-            self.invariants.accepted(&self.topology, id, row, vote);
-        }
-        let mut effects = said.effects;
-        // Handle `Outdated` last, because it stops the node.
-        effects.sort_by_key(|it| matches!(it, Effect::Outdated(_)));
-        for effect in effects {
-            self.leave(id, effect);
-        }
-    }
-
-    /// Executes an effect that leaves its node.
-    fn leave(&mut self, from: NodeId, effect: Effect) {
-        match effect {
-            Effect::Send { to, envelope } => self.transmit(from, to, envelope),
-            Effect::Reply { id, result, .. } => {
-                let said = match self.profile.whole_trace {
-                    true => fingerprint(&result),
-                    false => u64::from(result.is_ok()),
-                };
-                self.mix_trace(id.0 ^ said);
-                self.after(CLIENT_US, Todo::Answer(id.0, Box::new(result)));
-            }
-            Effect::Note(note) => {
-                *self.notes.entry(note).or_default() += 1;
-                if note == Note::Configured {
-                    self.follow_configuration(from);
-                }
-            }
-            Effect::Outdated(eviction) => self.renew(from, eviction),
-            Effect::Dispensable {
-                shard,
-                origin,
-                upto,
-            } => {
-                if let Some(node) = self.nodes.get_mut(&from) {
-                    node.disk.drop_entries(shard, origin, upto);
-                }
-            }
-            Effect::Persist(_) | Effect::StoreSequence { .. } | Effect::Wake(_) => {}
         }
     }
 
@@ -549,7 +409,7 @@ impl World {
         self.probe_promises(&envelope);
         let clock_ms_max = self.clock_ms_max(from);
         self.invariants
-            .sent(&self.topology, &envelope, clock_ms_max);
+            .check_message(&self.topology, &envelope, clock_ms_max);
         if let Message::Heartbeat(heartbeat) = &envelope.message
             && self.profile.stays_connected
         {
@@ -564,7 +424,7 @@ impl World {
             false => brief(&envelope, to),
         });
         if from == to {
-            self.after(0, Todo::Arrive(to, Box::new(envelope)));
+            self.schedule(0, Scheduled::Arrive(to, Box::new(envelope)));
             return;
         }
         let region = |id: NodeId| self.nodes.get(&id).map_or(RegionId(0), |n| n.region);
@@ -581,10 +441,10 @@ impl World {
             arrivals.push(self.random.below(STRAGGLER_US_MAX));
         }
         for delay in arrivals {
-            self.after(delay, Todo::Arrive(to, Box::new(envelope.clone())));
+            self.schedule(delay, Scheduled::Arrive(to, Box::new(envelope.clone())));
         }
         if self.network.wire(from, to) == Wire::Blackhole {
-            self.faults.hold((from, to), envelope);
+            self.faults.withhold((from, to), envelope);
         }
     }
 
@@ -613,11 +473,11 @@ impl World {
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {
             let told = self.random.between(1_000, LINK_BROKEN_US - 1);
-            self.after(told, Todo::Link(peer, id, false));
+            self.schedule(told, Scheduled::Link(peer, id, false));
         }
         for (number, _) in self.asked(id) {
             let told = self.random.between(1_000, LINK_BROKEN_US - 1);
-            self.after(told, Todo::GiveUp(number, "UNREACHABLE"));
+            self.schedule(told, Scheduled::GiveUp(number, "UNREACHABLE"));
         }
     }
 
@@ -626,8 +486,8 @@ impl World {
         let broken = self.random.between(1_000, LINK_BROKEN_US);
         for (from, to) in [(a, b), (b, a)].into_iter().filter(|_| a != b) {
             let told = self.random.between(0, 1_000);
-            self.after(told, Todo::Link(from, to, false));
-            self.after(broken, Todo::Link(from, to, true));
+            self.schedule(told, Scheduled::Link(from, to, false));
+            self.schedule(broken, Scheduled::Link(from, to, true));
         }
     }
 
@@ -651,6 +511,7 @@ impl World {
             return;
         };
         node.disk.hides_pending = hides;
+        node.early.is_disk_lying = self.profile.lying_sync;
         node.batches = self.sizes.batches;
         node.check_due_us = now + FIRST_STORE_CHECK_US;
         if let Err(error) = node.start(&topology, rules, now, seed) {
@@ -660,22 +521,22 @@ impl World {
         }
         if node.renewed {
             let life = node.life;
-            self.after(0, Todo::MergeLate(id, life));
+            self.schedule(0, Scheduled::MergeLate(id, life));
         }
-        self.feed(id, Event::Started);
+        self.deliver(id, Event::Started);
         if let Some(kept) = kept {
-            self.feed(id, Event::Configuration(kept));
+            self.deliver(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
-            self.feed(id, Event::Format(FORMAT_4));
+            self.deliver(id, Event::Format(FORMAT_4));
         } else if self.profile.configure_us + self.profile.move_us > 0 {
-            self.feed(id, Event::Format(FORMAT_CONFIGURED));
+            self.deliver(id, Event::Format(FORMAT_CONFIGURED));
         }
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {
             // Reconnect only after the peer has learned of the crash, so that the link goes down before it comes up.
-            self.after(50_000, Todo::Link(id, peer, true));
-            self.after(LINK_BROKEN_US, Todo::Link(peer, id, true));
+            self.schedule(50_000, Scheduled::Link(id, peer, true));
+            self.schedule(LINK_BROKEN_US, Scheduled::Link(peer, id, true));
         }
     }
 
@@ -690,7 +551,7 @@ impl World {
             .map(|n| n.id)
             .collect();
         for id in down {
-            self.after(0, Todo::Restart(id));
+            self.schedule(0, Scheduled::Restart(id));
         }
     }
 
@@ -720,7 +581,7 @@ impl World {
         let greeted = self.nodes.get(&process.node).map(|node| node.greeted);
         process.issued = process.issued.max(greeted.unwrap_or_default());
         let intend = |random: &mut Random| generator.next(random, &recipe, mix);
-        let made = client::next(random, process, intend, now_ns);
+        let made = clients::next(random, process, intend, now_ns);
         let Some((mut record, mut asked)) = made else {
             return;
         };
@@ -732,7 +593,7 @@ impl World {
         record.region = region.map(|region| format!("r{region}"));
         let requests = match &mut asked {
             Asked::One(request) => vec![(number, (**request).clone())],
-            Asked::Several(several) => several.begin(|| {
+            Asked::Several(several) => several.first_requests(|| {
                 self.next_op += 1;
                 self.next_op
             }),
@@ -745,9 +606,9 @@ impl World {
         self.open.insert(number, index);
         for (part, request) in requests {
             self.open.insert(part, index);
-            self.after(CLIENT_US, Todo::Ask(node, part, Box::new(request)));
+            self.schedule(CLIENT_US, Scheduled::Ask(node, part, Box::new(request)));
         }
-        self.after(PATIENCE_US, Todo::GiveUp(number, "TIMEOUT"));
+        self.schedule(PATIENCE_US, Scheduled::GiveUp(number, "TIMEOUT"));
         self.plan_cancellation(number);
     }
 
@@ -756,12 +617,12 @@ impl World {
             return;
         };
         if node.stranded {
-            let refused = faults::stranded(Applied::No);
-            self.after(CLIENT_US, Todo::Answer(number, Box::new(Err(refused))));
+            let refused = faults::disk_failure(Applied::No);
+            self.schedule(CLIENT_US, Scheduled::Answer(number, Box::new(Err(refused))));
             return;
         }
         request.deadline = node.now(self.now_us).monotonic + Duration::from_millis(2_500);
-        self.feed(
+        self.deliver(
             id,
             Event::Request {
                 id: OpId(number),
@@ -788,10 +649,10 @@ impl World {
             return;
         };
         let process = &mut self.processes[index];
-        client::complete(process, &mut open, &result);
+        clients::complete(process, &mut open, &result);
         open.record.complete_ns = Some(now_ns);
         let region = self.nodes.get(&process.node).map(|node| node.region);
-        client::served(&mut open.record, process.node, region, result.as_ref().ok());
+        clients::served(&mut open.record, process.node, region, result.as_ref().ok());
         self.watch(&open, &result);
         self.show_readers(&open, &result);
         if let Ok(reply) = result {
@@ -829,7 +690,7 @@ impl World {
         let think = self
             .random
             .between(self.profile.think_us / 4, self.profile.think_us);
-        self.after(think, Todo::Act(index));
+        self.schedule(think, Scheduled::Act(index));
     }
 
     /// Returns the number of each operation in flight at this node, and whether it is a write.

@@ -197,7 +197,7 @@ async fn pipe_ends_after_a_new_restriction_but_not_after_other_topology_changes(
     let change = |set: &str| {
         let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();
         let next = node.edge.names().described().with_values(&set).unwrap();
-        node.edge.go_by(&next.names().unwrap().into());
+        node.edge.step_time(&next.names().unwrap().into());
     };
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;

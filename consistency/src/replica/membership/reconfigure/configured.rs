@@ -88,7 +88,7 @@ impl Replica {
     }
 
     /// Whether a message may be processed now, given its sender's configuration version. Sends the newest version to a peer that is behind.
-    pub(crate) fn hear_version(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+    pub(crate) fn admit_version(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let (from, theirs, message) = (envelope.from, envelope.configuration, &envelope.message);
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         if theirs < self.version() && is_heartbeat {

@@ -309,7 +309,7 @@ impl Replica {
     }
 
     /// The store sequence to put in a message. It excludes writes made while peers have not confirmed the store.
-    pub(crate) fn told_sequence(&self, turn: &Turn<'_>) -> u64 {
+    pub(crate) fn reported_sequence(&self, turn: &Turn<'_>) -> u64 {
         let now = self.store_sequence + u64::from(turn.has_written());
         match self.membership.standing {
             Standing::Asking { .. } => now.min(self.sequence_to_remember()),
@@ -379,7 +379,7 @@ impl Replica {
     }
 
     /// Sends the startup check to a peer.
-    pub(crate) fn ask_about_start(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn send_startup_check(&mut self, turn: &mut Turn<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.asked_at = turn.now.monotonic;
             self.send(turn, node, Message::StartAsk);
@@ -388,13 +388,13 @@ impl Replica {
 
     /// Repeats overdue startup checks. They are normally repeated with the next scheduled heartbeat, but that never becomes due for a peer
     /// that constantly gets heartbeats as replies.
-    pub(crate) fn ask_overdue(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn repeat_startup_checks(&mut self, turn: &mut Turn<'_>) {
         let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
         let overdue = peers.filter(|(_, it)| it.up && now >= it.asked_at + patience);
         for node in overdue.map(|it| *it.0).collect::<Vec<_>>() {
             if self.awaits_start_answer(node) {
-                self.ask_about_start(turn, node);
+                self.send_startup_check(turn, node);
             }
         }
     }

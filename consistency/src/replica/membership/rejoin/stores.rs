@@ -219,7 +219,7 @@ impl Replica {
 
     /// Handles the eviction fields of a peer's heartbeat, and returns whether the rest of the heartbeat may be processed. The peer's report
     /// about its own store overrides the configuration, because an older store may have been restored.
-    pub(crate) fn hear_evictions(
+    pub(crate) fn on_heartbeat_evictions(
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
@@ -279,7 +279,7 @@ impl Replica {
             agrees && peer.is_some_and(|peer| peer.is_voting(now) && said(peer))
         };
         if self.all_voters().all(|voters| voters.reached(votes)) {
-            turn.say(Effect::Outdated(eviction));
+            turn.push_effect(Effect::Outdated(eviction));
         }
     }
 }

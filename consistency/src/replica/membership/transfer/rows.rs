@@ -394,7 +394,7 @@ impl Replica {
                 self.drop_entries(turn, shard, *origin, *seq);
                 self.acknowledge(turn, shard, *origin);
             }
-            let _ = self.take_clock(*hlc);
+            let _ = self.merge_clock(*hlc);
         }
     }
 }

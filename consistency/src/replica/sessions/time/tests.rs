@@ -55,11 +55,14 @@ impl Clocks {
             let monotonic = Duration::from_secs(self.seconds);
             let now = |node| at(monotonic, WALL_MS as i64 + wrong(node));
             let step = |(node, time): (usize, &mut Time)| {
-                time.go_by(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
+                time.step_time(now(node)).0.wall_ms as i64 - now(node).wall_ms as i64 + wrong(node)
             };
             gone = self.nodes.iter_mut().enumerate().map(step).collect();
-            let told: Vec<HeartbeatTime> =
-                self.nodes.iter().map(|time| time.told(monotonic)).collect();
+            let told: Vec<HeartbeatTime> = self
+                .nodes
+                .iter()
+                .map(|time| time.heartbeat_time(monotonic))
+                .collect();
             for (node, time) in self.nodes.iter_mut().enumerate() {
                 for (peer, told) in told.iter().enumerate().filter(|(peer, _)| *peer != node) {
                     let told = HeartbeatTime {
@@ -67,7 +70,7 @@ impl Clocks {
                         agreed_ms: told.agreed_ms.saturating_sub(50),
                     };
                     let trip = Duration::from_millis(100);
-                    time.hear(NodeId(peer as u16), told, trip, now(node));
+                    time.record_peer_time(NodeId(peer as u16), told, trip, now(node));
                 }
             }
         }
@@ -135,7 +138,7 @@ fn an_isolated_node_ignores_a_jump_of_its_clock() {
     let alone = &mut clocks.nodes[0];
     for (second, jump) in [(60, HOUR), (120, -HOUR), (180, 0)] {
         let monotonic = Duration::from_secs(second);
-        let (gone, _) = alone.go_by(at(monotonic, WALL_MS as i64 + jump));
+        let (gone, _) = alone.step_time(at(monotonic, WALL_MS as i64 + jump));
         let right = at(monotonic, WALL_MS as i64);
         assert!(gone.wall_ms.abs_diff(right.wall_ms) <= 20_000, "{second}");
     }
@@ -144,15 +147,15 @@ fn an_isolated_node_ignores_a_jump_of_its_clock() {
 /// Two nodes exchange their times over a link without delay, each with its own clock readings.
 fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
     for [(from, left), (to, came)] in [pair, [pair[1], pair[0]]] {
-        nodes[from].go_by(left);
-        let told = nodes[from].told(left.monotonic);
-        nodes[to].hear(NodeId(from as u16), told, Duration::ZERO, came);
+        nodes[from].step_time(left);
+        let told = nodes[from].heartbeat_time(left.monotonic);
+        nodes[to].record_peer_time(NodeId(from as u16), told, Duration::ZERO, came);
     }
 }
 
 /// The error of the time that a node uses. Its monotonic clock has the correct time.
 fn wrong_by(time: &mut Time, now: Now) -> i64 {
-    offset(time.go_by(now).0) - WALL_MS as i64
+    offset(time.step_time(now).0) - WALL_MS as i64
 }
 
 #[test]

@@ -23,13 +23,14 @@ use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::{Change, Record as StoredRow};
 use hansa_consistency::replica::{ChangeLevel, Resolved, Retention, Standing};
-use hansa_consistency::request::{Command, Level as RequestLevel, Reason, Request};
+use hansa_consistency::request::Level as RequestLevel;
 use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Command, Reason, Request};
 use hansa_consistency::value::State;
 use hansa_jepsen_check::history::{Level, Op, Record, Status};
 
 use super::{Detection, Lost};
-use crate::sim::client::{row_in, split_key};
+use crate::sim::clients::{row_in, split_key};
 use crate::sim::node::Node;
 use crate::sim::several::key_of;
 use crate::sim::world::{PATIENCE_US, World};
@@ -243,7 +244,7 @@ fn accepted_tokens(
             let mut request = Request::new(command, RequestLevel::Session, Duration::ZERO);
             request.context = token.clone();
             let record = Record::event(process, Op::Get, world.now_ns());
-            world.read_at_end(record, request, *id);
+            world.send_final_read(record, request, *id);
         }
     }
     let deadline_us = world.now_us + PATIENCE_US;
@@ -275,7 +276,7 @@ fn accepted_tokens(
 fn silent_stream(world: &World, node: &Node, witness: &Witness<'_>) -> Option<String> {
     let (shard, region) = (witness.row.shard(), witness.lost.region);
     let (replica, now) = (node.replica.as_ref()?, node.now(world.now_us));
-    let resolved = replica.resolved(now, shard.keyspace, ChangeLevel::Eventual);
+    let resolved = replica.resolved_times(now, shard.keyspace, ChangeLevel::Eventual);
     let resolved = resolved.ok().filter(|it| it.shards.contains(&shard))?;
     let mut times = Context::of(region, witness.token.get(region));
     for (other, time) in resolved.times.iter().filter(|it| it.0 != region) {

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use hansa_consistency::key::Row;
 use hansa_consistency::register::{Alteration, Expect};
-use hansa_consistency::request::{Answer, Applied, Command, Reason, Refusal, Reply};
+use hansa_consistency::request::Applied;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply};
 
 use super::call::{Call, NO_REQUEST};
 use super::history::{Change, History, Shown};

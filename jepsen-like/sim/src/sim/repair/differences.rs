@@ -13,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Event, Request};
 use hansa_consistency::value::State;
 use hansa_jepsen_check::nemesis::{Action, Wire};
 use hansa_jepsen_check::random::Random;
 
 use super::{LOOK_US, WITHIN_US};
 use crate::sim::caps;
-use crate::sim::client::REGISTERS;
+use crate::sim::clients::REGISTERS;
 use crate::sim::network::CUT;
 use crate::sim::world::World;
 
@@ -259,7 +259,7 @@ impl Scene {
 
 /// Runs one sweep, and waits until the damaged rows that it has queued are fetched.
 fn sweep(world: &mut World, leader: NodeId) -> Result<(), String> {
-    world.feed(leader, Event::Repair { mend: true });
+    world.deliver(leader, Event::Repair { mend: true });
     // The second wait covers the damaged rows that the sweep's last messages have revealed.
     for _ in 0..2 {
         if !await_that(world, is_repair_idle) {

@@ -1,6 +1,7 @@
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Reason, Receipt};
+use hansa_consistency::request::Receipt;
+use hansa_consistency::unstable::Reason;
 use hansa_jepsen_check::checker::{self, Verdict};
 use hansa_jepsen_check::history::{History, Level as Asked, Status};
 use hansa_jepsen_check::nemesis::Nemesis;
@@ -105,7 +106,7 @@ fn walk(key: &str) -> Several {
 
 fn page(keys: &[&str], next: Option<&'static [u8]>) -> Answer {
     let row = |key: &&str| ScannedRow {
-        row: client::row_in(SHARDS, REGISTERS, key, None).unwrap(),
+        row: clients::row_in(SHARDS, REGISTERS, key, None).unwrap(),
         found: Found::Value(Bytes::from_static(b"v")),
         etag: Bytes::from_static(b"\x01"),
         expires_at: Hlc::ZERO,
@@ -119,11 +120,11 @@ fn page(keys: &[&str], next: Option<&'static [u8]>) -> Answer {
 #[test]
 fn duplicate_row_is_recorded_and_pages_combine_to_the_weakest_receipt() {
     let mut scan = walk("registers/k/");
-    assert_eq!(scan.begin(|| 7).len(), 1);
+    assert_eq!(scan.first_requests(|| 7).len(), 1);
     let first = page(&["k/a0", "k/a1"], Some(b"x"));
-    let step = scan.answered(7, &reply(first, Some(9)));
-    assert!(matches!(step, Step::Ask(_, true)), "{step:?}");
-    let Step::Done(result) = scan.answered(8, &reply(page(&["k/a1"], None), Some(4))) else {
+    let step = scan.on_reply(7, &reply(first, Some(9)));
+    assert!(matches!(step, Progress::Ask(_, true)), "{step:?}");
+    let Progress::Done(result) = scan.on_reply(8, &reply(page(&["k/a1"], None), Some(4))) else {
         panic!("the last page is the end");
     };
     let receipt = result.unwrap().receipt;
@@ -142,7 +143,7 @@ fn one_rejected_request_fails_a_batch() {
     record.value = Some(Datum::Rows(keys.into()));
     let mut batch = Several::of_in(SHARDS, &record, Level::Session, Context::new()).unwrap();
     let mut number = 10;
-    let requests = batch.begin(|| {
+    let requests = batch.first_requests(|| {
         number += 1;
         number
     });
@@ -152,10 +153,13 @@ fn one_rejected_request_fails_a_batch() {
         etag: Bytes::new(),
         expires_at: Hlc::ZERO,
     };
-    assert!(matches!(batch.answered(12, &reply(read, None)), Step::Wait));
+    assert!(matches!(
+        batch.on_reply(12, &reply(read, None)),
+        Progress::Wait
+    ));
     let refusal = Refusal::not_applied(Reason::UnknownKeyspace, "no such keyspace");
-    match batch.answered(11, &Err(refusal.clone())) {
-        Step::Done(result) => assert_eq!(*result, Err(refusal)),
+    match batch.on_reply(11, &Err(refusal.clone())) {
+        Progress::Done(result) => assert_eq!(*result, Err(refusal)),
         other => panic!("{other:?}"),
     }
 }

@@ -8,12 +8,13 @@ use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::register::fence::is_current;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
-use super::{CLIENT_US, PATIENCE_US, Todo, World};
-use crate::sim::client::{self, Asked, Open};
-use crate::sim::several::Step;
+use super::{CLIENT_US, PATIENCE_US, Scheduled, World};
+use crate::sim::clients::{self, Asked, Open};
+use crate::sim::several::Progress;
 
 /// The most garbage-collected registers that a run writes again.
 const FINAL_WRITES_MAX: usize = 12;
@@ -71,20 +72,20 @@ impl World {
             return Some(result);
         };
         if let Ok(reply) = &result {
-            for (row, etag) in several.shown(number, reply) {
+            for (row, etag) in several.rows_shown(number, reply) {
                 self.invariants.shown(&row, &etag);
             }
         }
-        match several.answered(number, &result) {
-            Step::Done(result) => return Some(*result),
-            Step::Wait => {}
-            Step::Ask(request, by_client) => {
+        match several.on_reply(number, &result) {
+            Progress::Done(result) => return Some(*result),
+            Progress::Wait => {}
+            Progress::Ask(request, by_client) => {
                 self.next_op += 1;
                 let part = self.next_op;
                 self.open.insert(part, index);
                 // Between pages, the reply travels to the client and the next request travels back.
                 let delay = if by_client { 2 * CLIENT_US } else { 0 };
-                self.after(delay, Todo::Ask(node, part, request));
+                self.schedule(delay, Scheduled::Ask(node, part, request));
             }
         }
         self.open.remove(&number);
@@ -163,5 +164,5 @@ impl World {
 }
 
 fn is_register(row: &Row) -> bool {
-    row.shard().keyspace == client::REGISTERS
+    row.shard().keyspace == clients::REGISTERS
 }

@@ -1,10 +1,10 @@
 //! Clients that cancel operations at random moments, as the SDK does when a future is dropped.
 
-use hansa_consistency::event::Event;
 use hansa_consistency::key::OpId;
+use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
-use super::{CLIENT_US, Todo, World};
+use super::{CLIENT_US, Scheduled, World};
 
 /// The share of operations for which a cancellation is planned, permille.
 const CANCELLED_PERMILLE: u64 = 300;
@@ -33,7 +33,7 @@ impl World {
         if random.chance(CANCELLED_PERMILLE) {
             let bits = random.between(DELAY_BITS[0], DELAY_BITS[1]);
             let delay_us = CLIENT_US + random.below(1 << bits);
-            self.after(delay_us, Todo::GiveUp(number, "CANCELLED"));
+            self.schedule(delay_us, Scheduled::GiveUp(number, "CANCELLED"));
         }
     }
 
@@ -45,7 +45,7 @@ impl World {
         }
         let open = self.open.iter().filter(|(_, of)| **of == index);
         for id in open.map(|(number, _)| OpId(*number)).collect::<Vec<_>>() {
-            self.feed(node, Event::Cancelled { id });
+            self.deliver(node, Event::Cancelled { id });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Restores the caps that reject or drop requests. The final checks send many requests at once, and need an answer to each.
 
 use hansa_consistency::replica::BatchSizes;
+use hansa_consistency::unstable::Event;
 
 use super::World;
 
@@ -14,8 +15,8 @@ impl World {
         caps.uncommitted_entries = defaults.uncommitted_entries;
         caps.uncommitted_bytes = defaults.uncommitted_bytes;
         caps.served_forwards = defaults.served_forwards;
-        for replica in self.nodes.values_mut().filter_map(|it| it.replica.as_mut()) {
-            replica.set_batch_sizes(self.sizes.batches);
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.deliver(id, Event::Resize(Box::new(self.sizes.batches)));
         }
     }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Change, Proposal};
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId, RegionId};
 use hansa_consistency::replica::Status;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
+use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::workload::keyspaces;
 
-use super::{Todo, World};
+use super::{Scheduled, World};
 use crate::sim::profile::Profile;
 
 /// How long a node tries to get a proposal decided.
@@ -91,7 +91,7 @@ impl World {
         }
         let every = self.profile.configure_us;
         let next_us = self.random.between(every / 10, 2 * every);
-        self.after(next_us, Todo::Configure);
+        self.schedule(next_us, Scheduled::Configure);
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let adds = self.random.chance(400) || is_over;
         let node = self.random.pick(&ids).and_then(|id| self.nodes.get(id));
@@ -115,7 +115,7 @@ impl World {
             change,
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
-        self.feed(node.id, Event::Propose(proposal));
+        self.deliver(node.id, Event::Propose(proposal));
     }
 
     /// Lets the first node propose an initial configuration that keeps the files' topology. Repeats until the node has a
@@ -136,8 +136,8 @@ impl World {
             change: Change::DefaultLevels("first".into()),
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
-        self.feed(node.id, Event::Propose(proposal));
-        self.after(BEGUN_AFTER_US, Todo::Configure);
+        self.deliver(node.id, Event::Propose(proposal));
+        self.schedule(BEGUN_AFTER_US, Scheduled::Configure);
     }
 
     fn is_complete(&self, status: &Status) -> bool {

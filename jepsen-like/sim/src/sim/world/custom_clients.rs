@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Change, Proposal};
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::request::{Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::{Event, Refusal, Reply, Request};
 
 use super::configure::PROPOSED_FOR;
-use super::{CLIENT_US, Todo, World};
+use super::{CLIENT_US, Scheduled, World};
 
 impl World {
     /// Sets the time to live of some keyspaces. Call it before the run starts.
@@ -43,7 +42,7 @@ impl World {
             deadline: node.now(self.now_us).monotonic + PROPOSED_FOR,
         };
         let id = node.id;
-        self.feed(id, Event::Propose(proposal));
+        self.deliver(id, Event::Propose(proposal));
         false
     }
 
@@ -58,7 +57,10 @@ impl World {
     /// Sends a request to a node, and returns the number that its answer will have.
     pub(in crate::sim) fn send_request(&mut self, node: NodeId, request: Request) -> u64 {
         self.next_op += 1;
-        self.after(CLIENT_US, Todo::Ask(node, self.next_op, Box::new(request)));
+        self.schedule(
+            CLIENT_US,
+            Scheduled::Ask(node, self.next_op, Box::new(request)),
+        );
         self.next_op
     }
 
@@ -73,7 +75,7 @@ impl World {
             self.queue.pop();
             self.now_us = at;
             match self.todos.remove(&number) {
-                Some(Todo::Answer(request, result)) => return Some((request, *result)),
+                Some(Scheduled::Answer(request, result)) => return Some((request, *result)),
                 Some(todo) => self.happen(todo),
                 None => {}
             }

@@ -2,14 +2,14 @@
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, Obstacle, Standing};
-use hansa_consistency::request::{Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Refusal, Reply, Request};
 use hansa_jepsen_check::history::{self, Datum, Op, Record, Status};
 use hansa_jepsen_check::workload::keyspaces::holds;
 
 use super::{FINAL_PROCESS, World};
 use crate::sim::node::Node;
-use crate::sim::{client, stores};
+use crate::sim::{clients, stores};
 
 /// Returns whether a node cannot vote again because other nodes also lost their data.
 pub(in crate::sim) fn too_many_lost(status: &replica::Status) -> bool {
@@ -101,18 +101,18 @@ impl World {
     }
 
     fn ask_final(&mut self, key: &str, id: NodeId) {
-        let Some(request) = client::final_request_in(self.shards(), key) else {
+        let Some(request) = clients::final_request_in(self.shards(), key) else {
             return;
         };
         let region = self.nodes.get(&id).map_or(0, |n| n.region.0);
         let mut record = Record::event(FINAL_PROCESS, Op::Final, self.now_ns());
         record.key = Some(key.to_owned());
         record.region = Some(format!("r{region}"));
-        self.read_at_end(record, request, id);
+        self.send_final_read(record, request, id);
     }
 
     /// Sends a request to a node after healing, and records the reply in the history.
-    pub fn read_at_end(&mut self, mut record: Record, request: Request, id: NodeId) {
+    pub(crate) fn send_final_read(&mut self, mut record: Record, request: Request, id: NodeId) {
         self.next_op += 1;
         let number = self.next_op;
         record.node = Some(format!("n{}", id.0));
@@ -142,7 +142,7 @@ impl World {
         match result {
             Ok(reply) => {
                 record.status = Status::Ok;
-                client::fill(&mut record, &reply.answer);
+                clients::fill(&mut record, &reply.answer);
                 let counts = match record.key.as_deref().and_then(holds) {
                     Some(ValueType::Counter | ValueType::Quota | ValueType::Distinct) => {
                         record.op == Op::Final

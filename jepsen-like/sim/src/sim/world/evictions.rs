@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::limits::DEADLINE_MAX_MS;
 use hansa_consistency::replica::{Standing, Status};
-use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Command, Event, Refusal, Reply, Request};
 use hansa_jepsen_check::nemesis::Action;
 
-use super::{Todo, World};
+use super::{Scheduled, World};
 use crate::sim::node::Merging;
 
 /// The probability that the unreachable region's nodes are killed, in permille per operator turn.
@@ -32,7 +32,10 @@ impl World {
         if self.random.chance(KILLED) {
             for node in away.iter().map(|it| it.0.into()) {
                 self.do_drawn(Action::Kill(node));
-                self.after(until_us - self.now_us, Todo::Drawn(Action::Start(node)));
+                self.schedule(
+                    until_us - self.now_us,
+                    Scheduled::Drawn(Action::Start(node)),
+                );
             }
         }
         let is_away =
@@ -47,7 +50,7 @@ impl World {
         let known = asked.configuration.as_ref();
         let stands = known.is_some_and(|it| it.moves.under_way.is_none());
         if is_due && stands {
-            self.feed(asked.node, Event::Evict(region));
+            self.deliver(asked.node, Event::Evict(region));
         }
         stands && (is_due || asked.region == region || self.random.chance(IDLE_PERMILLE))
     }
@@ -67,7 +70,7 @@ impl World {
             None => {}
         }
         let takes_us = self.random.below(RENEWAL_US_MAX);
-        self.after(takes_us, Todo::Restart(id));
+        self.schedule(takes_us, Scheduled::Restart(id));
     }
 
     /// Submits the late rows of a node's outdated stores, oldest store first, once the node votes.
@@ -77,7 +80,7 @@ impl World {
         };
         let Some(rows) = node.aside.front_mut() else {
             self.late.merged(id, self.now_us * 1000);
-            return self.feed(id, Event::LateMerged);
+            return self.deliver(id, Event::LateMerged);
         };
         if rows.iter().all(|it| it.2 == Merging::Done) {
             node.aside.pop_front();
@@ -103,10 +106,10 @@ impl World {
         }
         node.aside[0] = rows;
         for (op, request) in asked {
-            self.feed(id, Event::Request { id: op, request });
+            self.deliver(id, Event::Request { id: op, request });
         }
         let pause_us = self.random.between(MERGE_US_MAX / 100, MERGE_US_MAX);
-        self.after(pause_us, Todo::MergeLate(id, life));
+        self.schedule(pause_us, Scheduled::MergeLate(id, life));
     }
 
     /// Processes a reply if it belongs to the merge of a late row.

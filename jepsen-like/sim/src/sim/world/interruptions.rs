@@ -12,11 +12,12 @@ mod probes;
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::unstable::Event;
+use hansa_consistency::unstable::{Envelope, Message};
 use hansa_jepsen_check::nemesis::{Action, Data};
 use hansa_jepsen_check::random::Random;
 
-use super::{Todo, World};
+use super::{Scheduled, World};
 use crate::sim::node::BackgroundWork;
 use crate::sim::random_faults::FIRST_FAULT_US;
 
@@ -24,6 +25,10 @@ use crate::sim::random_faults::FIRST_FAULT_US;
 const CRASHES_MAX: u64 = 3;
 /// The shortest and the longest time for which a node stays down, in microseconds.
 const DOWN_US: (u64, u64) = (50_000, 500_000);
+
+/// The chance that a node shuts down gracefully instead of crashing, and the longest time that this takes in microseconds.
+const SHUTDOWN_PERMILLE: u64 = 200;
+const DRAIN_US_MAX: u64 = 200_000;
 
 /// The state of these crashes.
 #[derive(Debug)]
@@ -102,7 +107,7 @@ impl World {
             return;
         };
         for (delay_us, probe) in probes {
-            self.after(delay_us, Todo::Arrive(id, Box::new(probe)));
+            self.schedule(delay_us, Scheduled::Arrive(id, Box::new(probe)));
         }
     }
 
@@ -119,10 +124,25 @@ impl World {
         }
         *state.crashes.entry(work).or_default() += 1;
         let down_us = state.random.between(DOWN_US.0, DOWN_US.1);
+        let is_brief = matches!(
+            work,
+            BackgroundWork::Promise | BackgroundWork::ShardDeletion
+        );
+        if !is_brief && state.random.chance(SHUTDOWN_PERMILLE) {
+            let drain_us = state.random.below(DRAIN_US_MAX);
+            self.note_drawn(format!("n{} shuts down during {work:?}", id.0));
+            self.deliver(id, Event::BeginShutdown);
+            self.schedule(drain_us, Scheduled::Drawn(Action::Stop(id.0.into())));
+            self.schedule(
+                drain_us + down_us,
+                Scheduled::Drawn(Action::Start(id.0.into())),
+            );
+            return;
+        }
         self.note_drawn(format!("n{} crashes during {work:?}", id.0));
         let node = id.0.into();
         self.do_drawn(Action::Kill(node));
         self.do_drawn(Action::Data(node, Data::DropUnsynced));
-        self.after(down_us, Todo::Drawn(Action::Start(node)));
+        self.schedule(down_us, Scheduled::Drawn(Action::Start(node)));
     }
 }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{self, Change, Configuration, Placement, Proposal, Stage};
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
 use hansa_consistency::topology::{Keyspace, Topology};
+use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::configure::PROPOSED_FOR;
-use super::{LINK_BROKEN_US, Todo, World};
+use super::{LINK_BROKEN_US, Scheduled, World};
 use crate::sim::disk::LostEntry;
 use crate::sim::network::CUT;
 use crate::sim::node::{Damage, Node};
@@ -65,7 +65,7 @@ impl World {
     pub(super) fn propose_move(&mut self) {
         let every = self.profile.move_us;
         let next_us = self.random.between(every / 10, 2 * every);
-        self.after(next_us, Todo::Move);
+        self.schedule(next_us, Scheduled::Move);
         let is_over = self.now_us >= self.profile.load_us;
         if is_over && self.has_all_keyspaces() {
             return self.stop_former_nodes();
@@ -128,7 +128,7 @@ impl World {
                 deadline,
             };
             self.moves.proposed_until_us = self.now_us + PROPOSED_FOR.as_micros() as u64;
-            self.feed(id, Event::Propose(proposal));
+            self.deliver(id, Event::Propose(proposal));
         }
     }
 
@@ -220,7 +220,7 @@ impl World {
         };
         for peer in peers {
             if self.moves.dialled.insert((id, peer.node)) && !peer.reachable {
-                self.after(LINK_BROKEN_US, Todo::Link(id, peer.node, true));
+                self.schedule(LINK_BROKEN_US, Scheduled::Link(id, peer.node, true));
             }
         }
         self.moves.copies.insert(id, known.clone());
@@ -252,7 +252,7 @@ impl World {
             .filter(|it| self.topology.region_of(*it).is_none());
         for id in new.collect::<Vec<_>>() {
             let starts_us = self.random.between(0, 500_000);
-            self.after(starts_us, Todo::Restart(id));
+            self.schedule(starts_us, Scheduled::Restart(id));
         }
         let given_up = known.moves.under_way.iter().flat_map(|it| &it.given_up);
         self.moves.given_up.extend(given_up);
@@ -282,7 +282,7 @@ impl World {
         for _ in 0..self.random.below(SEAL_FAULTS_MAX + 1) {
             let within_us = 1000 << self.random.below(8);
             let at_us = self.random.below(within_us);
-            self.after(at_us, Todo::Strike(Some(nodes.clone())));
+            self.schedule(at_us, Scheduled::Strike(Some(nodes.clone())));
         }
     }
 

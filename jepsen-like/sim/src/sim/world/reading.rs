@@ -2,18 +2,17 @@
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
-use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::layout;
-use hansa_consistency::message::Message;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::{Retention, Standing};
-use hansa_consistency::request::{Answer, Level, Refusal, Reply};
+use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Event, Message, Refusal, Reply};
 use hansa_jepsen_check::workload::keyspaces;
 
-use super::{Todo, World};
-use crate::sim::client::{Asked, Open};
+use super::{Scheduled, World};
+use crate::sim::clients::{Asked, Open};
 use crate::sim::node::Node;
 use crate::sim::readers::{Readers, Surroundings};
 
@@ -26,7 +25,7 @@ impl World {
             let mut readers = Readers::new(seed, keyspaces::ALL.len() as u16);
             readers.history.has_new_nodes = self.profile.move_us > 0;
             self.readers = Some(readers);
-            self.after(0, Todo::Read);
+            self.schedule(0, Scheduled::Read);
         }
     }
 
@@ -45,7 +44,7 @@ impl World {
         }
         let pause = self.surround(|world| readers.read(world));
         self.readers = Some(readers);
-        self.after(pause, Todo::Read);
+        self.schedule(pause, Scheduled::Read);
     }
 
     /// Whether a node has lost data, or knows of a node that rebalancing has left out.

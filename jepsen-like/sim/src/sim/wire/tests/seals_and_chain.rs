@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Heartbeat, Message, SealStep, Sealing, Tail};
+use hansa_consistency::message::{Heartbeat, SealStep, Sealing, Tail};
+use hansa_consistency::unstable::Message;
 
 use super::{Cluster, SHARD, ballot, heartbeat, origin, topology};
 

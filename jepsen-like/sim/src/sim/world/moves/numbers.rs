@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
 
 use crate::sim::node::Node;
-use crate::sim::world::{Todo, World};
+use crate::sim::world::{Scheduled, World};
 
 /// How long a number stays unused at least, in microseconds. Real nodes also need time to report their configuration versions.
 const REUSED_AFTER_US: u64 = 1_000_000;
@@ -42,9 +42,11 @@ impl World {
 
     /// Replaces the former holders of the numbers that a new configuration reuses, and records the numbers that it releases.
     pub(super) fn follow_numbers(&mut self, known: &Configuration) {
-        for id in known.topology.nodes() {
-            if self.moves.released.remove(&id).is_some() {
-                self.replace_holder(id);
+        for (region, ids) in &known.topology.regions {
+            for id in ids {
+                if self.moves.released.remove(id).is_some() {
+                    self.replace_holder(*id, *region);
+                }
             }
         }
         if known.moves.under_way.is_none() {
@@ -55,14 +57,11 @@ impl World {
         }
     }
 
-    /// Stops a removed node permanently, and starts a new node with its number.
-    fn replace_holder(&mut self, id: NodeId) {
-        let Some((region, life)) = self.nodes.get(&id).map(|it| (it.region, it.life)) else {
-            return;
-        };
+    /// Stops a removed node permanently, unless it is stopped already, and starts a new node with its number.
+    fn replace_holder(&mut self, id: NodeId, region: RegionId) {
         self.tell_gone(id);
         self.todos.retain(|_, todo| {
-            !matches!(todo, Todo::Arrive(to, envelope) if *to == id || envelope.from == id)
+            !matches!(todo, Scheduled::Arrive(to, envelope) if *to == id || envelope.from == id)
         });
         self.moves.copies.remove(&id);
         self.moves.dialled.retain(|(_, to)| *to != id);
@@ -72,11 +71,11 @@ impl World {
         let incarnation = self.random.between(1, 1 << 30) as u32;
         let mut node = Node::new(id, region, 0, incarnation, Duration::ZERO);
         node.retention = self.profile.retention;
-        // Invalidates the pending syncs and timers of the former holder.
-        node.life = life + 1;
+        // A number that no earlier life had, which invalidates the pending syncs and timers of the former holder.
+        node.life = self.next_todo;
         self.nodes.insert(id, node);
         let starts_us = self.random.between(0, STARTS_WITHIN_US);
-        self.after(starts_us, Todo::Restart(id));
+        self.schedule(starts_us, Scheduled::Restart(id));
     }
 }
 

@@ -9,11 +9,10 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{Field, KeyspaceId, NodeId, RegionId, Row, prefix_end, sort_prefix};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::{self, Alteration, Bundle};
-use hansa_consistency::request::{
-    Answer, Applied, Command, Found, Level, Path, Reason, Refusal, Reply, Request, Scan,
-};
+use hansa_consistency::request::{Applied, Found, Level, Path};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use hansa_consistency::value::Seen;
 use hansa_jepsen_check::history::{
     self, CONDITION_FAILED, Change, Datum, Expect, Held, Op, Record, Replacement, Status,
@@ -39,19 +38,19 @@ pub const SHARDS: u16 = 4;
 
 /// One logical client.
 #[derive(Debug)]
-pub struct Process {
+pub(crate) struct Process {
     /// Its number.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The node that the client contacts.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The session's causal context.
-    pub context: Context,
+    pub(crate) context: Context,
     /// The newest server clock value it got in a reply.
-    pub issued: Hlc,
+    pub(crate) issued: Hlc,
     /// The operation in flight.
-    pub open: Option<Open>,
+    pub(crate) open: Option<Open>,
     /// An attempt whose outcome is unknown and that may be retried under its request id.
-    pub retry: Option<Record>,
+    pub(crate) retry: Option<Record>,
     /// The node that received the first attempt of the latest request with an ID.
     first_asked: NodeId,
     /// Whether a new node has since got the number `first_asked`.
@@ -64,18 +63,18 @@ pub struct Process {
 
 /// An operation in flight.
 #[derive(Clone, Debug)]
-pub struct Open {
+pub(crate) struct Open {
     /// Its number in the run.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The record, still without outcome.
-    pub record: Record,
+    pub(crate) record: Record,
     /// The requests to the core.
-    pub asked: Asked,
+    pub(crate) asked: Asked,
 }
 
 /// The requests that an operation sends to the core.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub(crate) enum Asked {
     /// One request.
     One(Box<Request>),
     /// Several requests, for a batch read or a scan.
@@ -85,7 +84,7 @@ pub enum Asked {
 impl Process {
     /// A client that has seen nothing.
     #[must_use]
-    pub fn new(id: u64, node: NodeId) -> Process {
+    pub(crate) fn new(id: u64, node: NodeId) -> Process {
         Process {
             id,
             node,
@@ -122,13 +121,6 @@ impl Process {
     }
 }
 
-/// Like [`row_in`], with [`SHARDS`] shards.
-#[must_use]
-#[deprecated(note = "assumes the default number of shards: use `row_in`")]
-pub fn row(keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row> {
-    row_in(SHARDS, keyspace, key, element)
-}
-
 /// The row of a key's name in a keyspace with this number of shards; `None` when a part is out of its bounds.
 #[must_use]
 pub fn row_in(shards: u16, keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row> {
@@ -158,7 +150,7 @@ pub fn split_key(key: &str) -> (KeyspaceId, &str) {
 }
 
 /// Returns the client's next operation: either a retry, or a new operation from `intend`.
-pub fn next(
+pub(crate) fn next(
     random: &mut Random,
     process: &mut Process,
     intend: impl FnOnce(&mut Random) -> Intent,
@@ -265,12 +257,12 @@ fn command(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Comm
         }
         (Op::Page, _) => {
             let from = sort_prefix(keyspace, shards, name.as_bytes(), b"");
-            Command::Scan(Scan {
+            Command::Scan(Scan::ascending(
                 keyspace,
-                to: prefix_end(&from)?,
-                from,
-                limit: PAGE_ROWS,
-            })
+                from.clone(),
+                prefix_end(&from)?,
+                PAGE_ROWS,
+            ))
         }
         _ => return None,
     })
@@ -357,7 +349,7 @@ fn retry_of(process: &mut Process, before: &Record, now_ns: u64) -> Option<(Reco
 }
 
 /// Records the outcome of an operation, and updates the client's session from the reply.
-pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, Refusal>) {
+pub(crate) fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, Refusal>) {
     let record = &mut open.record;
     match result {
         Ok(reply) => {
@@ -400,7 +392,12 @@ pub fn complete(process: &mut Process, open: &mut Open, result: &Result<Reply, R
 }
 
 /// Records the contacted node and the receipt, in the same format as runs on real processes.
-pub fn served(record: &mut Record, node: NodeId, region: Option<RegionId>, reply: Option<&Reply>) {
+pub(crate) fn served(
+    record: &mut Record,
+    node: NodeId,
+    region: Option<RegionId>,
+    reply: Option<&Reply>,
+) {
     let node_name = |node: &NodeId| format!("n{}", node.0);
     let region_name = |region: &RegionId| format!("r{}", region.0);
     record.node = Some(node_name(&node));
@@ -459,7 +456,7 @@ pub(super) fn etag(bytes: &Bytes) -> Option<String> {
 }
 
 /// Writes an answer into a record.
-pub fn fill(record: &mut Record, answer: &Answer) {
+pub(crate) fn fill(record: &mut Record, answer: &Answer) {
     match answer {
         Answer::Read {
             found,
@@ -526,24 +523,17 @@ fn elements(set: Row) -> Option<Command> {
         true => prefix_end(&from)?,
         false => set.elements_end(),
     };
-    Some(Command::Scan(Scan {
-        keyspace: set.shard().keyspace,
+    Some(Command::Scan(Scan::ascending(
+        set.shard().keyspace,
         from,
         to,
-        limit: 100,
-    }))
-}
-
-/// Like [`final_request_in`], with [`SHARDS`] shards.
-#[must_use]
-#[deprecated(note = "assumes the default number of shards: use `final_request_in`")]
-pub fn final_request(key: &str) -> Option<Request> {
-    final_request_in(SHARDS, key)
+        PAGE_ROWS,
+    )))
 }
 
 /// The request that shows a key's final state at one replica.
 #[must_use]
-pub fn final_request_in(shards: u16, key: &str) -> Option<Request> {
+pub(crate) fn final_request_in(shards: u16, key: &str) -> Option<Request> {
     let (keyspace, name) = split_key(key);
     let row = row_in(shards, keyspace, name, None)?;
     let command = match holds(key) {
@@ -553,16 +543,9 @@ pub fn final_request_in(shards: u16, key: &str) -> Option<Request> {
     Some(plain(command, Level::Eventual))
 }
 
-/// Like [`strong_reads_in`], with [`SHARDS`] shards.
-#[must_use]
-#[deprecated(note = "assumes the default number of shards: use `strong_reads_in`")]
-pub fn strong_reads(key: &str) -> Vec<(Op, Option<Datum>, Request)> {
-    strong_reads_in(SHARDS, key)
-}
-
 /// Returns the strong reads that together cover a key, each in history form and as a request. A set needs one read per element.
 #[must_use]
-pub fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
+pub(crate) fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     let (keyspace, name) = split_key(key);
     let get = |element: Option<&str>| {
         let row = row_in(shards, keyspace, name, element)?;
@@ -589,16 +572,9 @@ pub fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Reques
     }
 }
 
-/// Like [`request_in`], with [`SHARDS`] shards.
-#[must_use]
-#[deprecated(note = "assumes the default number of shards: use `request_in`")]
-pub fn request(op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
-    request_in(SHARDS, op, key, value)
-}
-
 /// Builds an eventual request without a session.
 #[must_use]
-pub fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
+pub(crate) fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
     Some(plain(command(shards, op, key, value)?, Level::Eventual))
 }
 
