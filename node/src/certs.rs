@@ -22,7 +22,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::access::Who;
-use crate::settings::{Derived, LiveNames, Names, Plain, Settings};
+use crate::settings::{Derived, LiveNames, Names, Plain};
+use crate::unstable::Settings;
 
 /// A node's certificates, and its policy for connections without TLS.
 pub struct Certs {

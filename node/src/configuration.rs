@@ -25,12 +25,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
 use crate::identity::Identity;
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::{names_at_start, startup_names};
 use crate::metrics::Metrics;
 use crate::service::Edge;
-use crate::settings::{Described, Names, ServerSettings, Settings, SettingsError, TopologySpec};
+use crate::settings::{Names, SettingsError, TopologySpec};
 use crate::store::directory::{make_durable, replace_file};
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
+use crate::unstable::Settings;
 
 /// The name of the copy in the data directory.
 const FILE: &str = "configuration";
@@ -39,18 +43,11 @@ const FILE: &str = "configuration";
 ///
 /// # Errors
 /// [`SettingsError`] if the topology has problems or does not contain this node.
-pub fn names_at_start(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
-    startup_names(&settings.clone().into())
-}
-
-/// Like [`names_at_start`], for a topology file that may have zones.
-///
-/// # Errors
-/// The errors of [`names_at_start`].
-pub fn startup_names(settings: &ServerSettings) -> Result<Arc<Names>, SettingsError> {
-    let path = settings.node.data_dir.join(FILE);
+#[doc(hidden)]
+pub fn initial_names(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
+    let path = settings.data_dir.join(FILE);
     match read(&path) {
-        Ok(Some(kept)) => names_of(&kept, &settings.node),
+        Ok(Some(kept)) => names_of(&kept, settings),
         Ok(None) => settings.names(),
         Err(error) => {
             tracing::warn!(file = %path.display(), %error, "cannot read the local copy of the cluster configuration; \
@@ -87,17 +84,9 @@ pub(crate) fn names_of(
     settings: &Settings,
 ) -> Result<Arc<Names>, SettingsError> {
     let names = Names::configured(configuration, &settings.protections)?;
-    let Described {
-        topology,
-        protections,
-        witnesses,
-    } = names.described().clone().split_zones().0;
-    let mut configured = Settings {
-        topology,
-        protections,
-        witnesses,
-        ..settings.clone()
-    };
+    let mut configured = settings
+        .clone()
+        .with_topology_file(names.described().clone());
     // A node that is leaving keeps running with its settings, and the files of other nodes may still name it.
     let is_member = |name: &String| names.node(name).is_some_and(|it| names.topology().has(it));
     configured.dial.retain(|name, _| is_member(name));
@@ -314,7 +303,7 @@ mod tests {
         };
         write(dir.path(), &configuration).unwrap();
         settings.protections.entry(first).or_default().restricted = true;
-        let names = names_at_start(&settings).unwrap();
+        let names = initial_names(&settings).unwrap();
         assert!(names.keyspace("added").is_some() && names.keyspaces()[0].restricted);
         assert_eq!(names.version(), 3);
         let path = dir.path().join(FILE);
@@ -324,7 +313,7 @@ mod tests {
             changed[at] ^= 1;
             for damaged in [&changed, &whole[..at]] {
                 fs::write(&path, damaged).unwrap();
-                assert_eq!(names_at_start(&settings).unwrap().version(), 0);
+                assert_eq!(initial_names(&settings).unwrap().version(), 0);
             }
         }
     }

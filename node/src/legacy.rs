@@ -4,6 +4,15 @@
 #![allow(missing_docs, reason = "the successors are documented")]
 #![allow(deprecated, reason = "these items use the released types of the core")]
 
+mod described;
 pub(crate) mod driver;
 mod failure;
+mod peers;
+mod settings;
 pub(crate) mod wire;
+
+pub use described::Described;
+pub use peers::StartArguments;
+pub use settings::{
+    Loaded, ServerSettings, Settings, names_at_start, serve, serve_on, serve_with, startup_names,
+};

@@ -129,3 +129,9 @@ mod subjects;
 pub mod telemetry;
 pub mod traces;
 mod wire;
+
+/// The interface between the node and the other crates of Hansa. It is not covered by the compatibility promise.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::settings::node::Settings;
+}

@@ -17,16 +17,11 @@
 //! 3. `peers/link.rs`: the sending end of a link.
 //! 4. `peers/inbound.rs`: the receiving end of a link.
 //! 5. `peers/trips.rs`: periodic reports of round-trip times.
-//! 6. `peers/start.rs`: compatibility with the released signatures of `Peers::start`.
-//! 7. `peers/request_ids.rs`: sending the request IDs of strong values as differences.
-//!
-//! [`crate::greeting`] describes the handshake, and `wire/envelope.rs` encodes the messages.
 
 pub(crate) mod inbound;
 mod link;
 mod outbox;
 mod request_ids;
-mod start;
 mod trips;
 
 use std::collections::BTreeMap;
@@ -46,15 +41,17 @@ use tokio::task::JoinSet;
 use self::link::Link;
 use self::outbox::{Outbox, Parcel};
 use self::request_ids::QueuedRequestIds;
-pub use self::start::StartArguments;
 use crate::certs::Certs;
 use crate::driver::{DriverHandle, PeerSender};
 use crate::greeting::Greeting;
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released path")]
+pub use crate::legacy::StartArguments;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
 use crate::service::Edge;
-use crate::settings::{Derived, LiveNames, Names, Settings};
+use crate::settings::{Derived, LiveNames, Names, TopologySettings};
 use crate::wire::encode_envelope;
 
 /// How long the links to and from the nodes that a rollback removes stay open, for the replies to the writes that those nodes have
@@ -187,18 +184,22 @@ impl PeerSender for Outboxes {
 }
 
 /// Maintains a link for every outbox.
-struct Dialler {
-    settings: Settings,
-    certs: Option<Arc<Certs>>,
-    outboxes: Arc<Outboxes>,
-    driver: DriverHandle,
-    greeting: Arc<Greeting>,
-    names: LiveNames,
-    edge: Option<Arc<Edge>>,
+pub(crate) struct Dialler {
+    /// The addresses that replace the topology's, by node name.
+    pub(crate) addresses: BTreeMap<String, String>,
+    /// The topology in the node's own file.
+    pub(crate) file: TopologySettings,
+    pub(crate) certs: Option<Arc<Certs>>,
+    pub(crate) outboxes: Arc<Outboxes>,
+    pub(crate) driver: DriverHandle,
+    pub(crate) greeting: Arc<Greeting>,
+    pub(crate) names: LiveNames,
+    pub(crate) edge: Option<Arc<Edge>>,
 }
 
 impl Dialler {
-    fn start(self, runtime: &Handle) -> Peers {
+    /// Dials every peer on `runtime`, and tells the driver when a link comes up or breaks.
+    pub(crate) fn start(self, runtime: &Handle) -> Peers {
         let _ = self.outboxes.greeting.set(Arc::clone(&self.greeting));
         let (mut links, outboxes) = (JoinSet::new(), Arc::clone(&self.outboxes));
         if let Some(edge) = &self.edge {
@@ -251,12 +252,8 @@ impl Dialler {
 
     fn link(&self, names: &Names, peer: NodeId, outbox: Arc<Outbox>) -> Option<Link> {
         let node = names.node_names(peer)?;
-        let dialled = self.settings.dial.get(&node.name);
-        let in_file = self
-            .settings
-            .topology
-            .nodes()
-            .find(|(_, it)| it.name == node.name);
+        let dialled = self.addresses.get(&node.name);
+        let in_file = self.file.nodes().find(|(_, it)| it.name == node.name);
         let in_file = in_file.map_or(&node.peer_address, |(_, it)| &it.peer_address);
         Some(Link {
             me: self.outboxes.me,
@@ -281,16 +278,6 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Dials every peer on `runtime`, and tells the driver when a link comes up or breaks.
-    ///
-    /// Two argument lists are accepted, one for each released signature. See [`StartArguments`].
-    pub fn start<A, B, C, D, E>(runtime: &Handle, a: A, b: B, c: C, d: D, e: E) -> Peers
-    where
-        (A, B, C, D, E): StartArguments,
-    {
-        (a, b, c, d, e).start(runtime)
-    }
-
     /// Ends every link after its queued messages, and returns when the peers have read them. The caller bounds the time.
     pub(crate) async fn finish(&self) {
         let boxes = self.outboxes.boxes.borrow().clone();

@@ -24,14 +24,15 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use crate::open::heal::report::LostKeys;
 
-use crate::configuration::startup_names;
+use crate::configuration::initial_names;
 use crate::identity::Identity;
 use crate::open::heal::remedy::{all_shards, own_shards};
 use crate::open::lock;
-use crate::settings::{Names, ServerSettings, value_type_name};
+use crate::settings::{Names, value_type_name};
 use crate::store::Engine;
 use crate::store::keyring::Keyring;
 use crate::store::salvage::SalvageReader;
+use crate::unstable::Settings;
 
 /// The store of a stopped node. Its data directory is locked until this is dropped.
 pub struct Source {
@@ -71,12 +72,12 @@ impl Source {
     ///
     /// # Errors
     /// A message that says what is wrong and what to do.
-    pub fn open(settings: &ServerSettings, from: Option<&Path>) -> Result<Source, String> {
-        let (dir, name) = (&settings.node.data_dir, &settings.node.node);
-        if settings.node.engine != Engine::Fjall {
+    pub fn open(settings: &Settings, from: Option<&Path>) -> Result<Source, String> {
+        let (dir, name) = (&settings.data_dir, &settings.node);
+        if settings.engine != Engine::Fjall {
             return Err(format!(
                 "only a store of the engine fjall can be salvaged, but `engine` is {}",
-                settings.node.engine
+                settings.engine
             ));
         }
         let store = from
@@ -99,7 +100,7 @@ impl Source {
         }
         let _lock = lock(dir)
             .map_err(|error| format!("{error} (the node must be stopped for a salvage)"))?;
-        let names = startup_names(settings).map_err(text)?;
+        let names = initial_names(settings).map_err(text)?;
         let node = names
             .node(name)
             .ok_or_else(|| format!("the topology has no node {name}"))?;
@@ -115,7 +116,6 @@ impl Source {
                 .map_err(text)?;
         }
         let keys = settings
-            .node
             .keys
             .as_ref()
             .map(|it| Keyring::open(dir, it, names.keyspaces().len()));
@@ -130,8 +130,8 @@ impl Source {
     }
 
     /// The directories of the stores that the node has set aside, which may have rows that its current store lacks.
-    pub fn other_stores(settings: &ServerSettings) -> Vec<PathBuf> {
-        let entries = fs::read_dir(&settings.node.data_dir)
+    pub fn other_stores(settings: &Settings) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&settings.data_dir)
             .into_iter()
             .flatten()
             .flatten();

@@ -62,25 +62,28 @@ use crate::driver::{
 use crate::greeting::{Formats, Greeting};
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
+#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::{serve, serve_on, serve_with};
 use crate::limits::{DISK_FULL_RETRY, DRAIN_WITHIN, STATUS_INTERVAL};
 use crate::maintenance::{self, Compactions};
 use crate::metrics::Metrics;
 use crate::open::heal::Healing;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
-use crate::peers::{Outboxes, Peers};
+use crate::peers::{Dialler, Outboxes, Peers};
 use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Edge};
 use crate::settings::{
-    HttpSettings, Join, LiveNames, Names, ServerSettings, Settings, SettingsError, StorageSettings,
-    TopologySpec,
+    HttpSettings, Join, LiveNames, Names, SettingsError, StorageSettings, TopologySpec,
 };
 use crate::store::damage::DamagedTable;
 use crate::store::directory::record_failure;
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
 use crate::traces::Traces;
+use crate::unstable::Settings;
 
 /// How long the driver may take to make everything acknowledged durable.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
@@ -161,7 +164,8 @@ impl Listeners {
     ///
     /// # Errors
     /// [`ServeError::Listen`], naming the address and the setting.
-    pub fn bind(settings: &Settings) -> Result<Listeners, ServeError> {
+    #[doc(hidden)]
+    pub fn open(settings: &Settings) -> Result<Listeners, ServeError> {
         let bind = |what, field, address| {
             TcpListener::bind(address)
                 .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
@@ -226,36 +230,13 @@ impl Listeners {
 ///
 /// # Errors
 /// [`ServeError`] if startup fails, in which case no request was served, or if a component of the node fails later.
-pub async fn serve(
-    settings: Settings,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    let listeners = Listeners::bind(&settings)?;
-    serve_on(settings, listeners, shutdown).await
-}
-
-/// Like [`serve`], but uses sockets that are already bound.
-///
-/// # Errors
-/// As [`serve`].
-pub async fn serve_on(
+#[doc(hidden)]
+pub async fn run(
     settings: Settings,
     listeners: Listeners,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    serve_with(settings.into(), listeners, shutdown).await
-}
-
-/// Like [`serve_on`], but also takes the settings of the store and the zones of the topology.
-///
-/// # Errors
-/// As [`serve`].
-pub async fn serve_with(
-    complete: ServerSettings,
-    listeners: Listeners,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    let settings = &complete.node;
+    let settings = &settings;
     settings.check()?;
     if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "TLS is off, so anyone who can reach this port can read and write all data; see `hansa \
@@ -265,7 +246,7 @@ pub async fn serve_with(
     let mut next = Some((listeners, Healing::IfHarmless));
     let mut certs: Option<Arc<Certs>> = None;
     while let Some(start) = next {
-        let names = configuration::startup_names(&complete)?;
+        let names = configuration::initial_names(settings)?;
         let me = names
             .node(&settings.node)
             .ok_or(ServeError::Ended(TOPOLOGY))?;
@@ -276,7 +257,7 @@ pub async fn serve_with(
             None => Certs::of(settings, &names)?,
         };
         next = serve_store(
-            &complete,
+            settings,
             certs.as_ref(),
             &names,
             me,
@@ -328,14 +309,14 @@ impl StopReason {
 
 /// Serves from the store in the data directory. If the node restarts, returns the inputs of its next startup.
 async fn serve_store(
-    complete: &ServerSettings,
+    settings: &Settings,
     certs: Option<&Arc<Certs>>,
     names: &LiveNames,
     me: NodeId,
     (listeners, healing): (Listeners, Healing),
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> Result<Option<(Listeners, Healing)>, ServeError> {
-    let (settings, storage) = (&complete.node, &complete.storage);
+    let storage = &settings.storage;
     let Some(node) =
         inspect_disk(storage, settings, names.get(), me, healing, &mut shutdown).await?
     else {
@@ -395,11 +376,11 @@ async fn serve_store(
     })
     .map_err(start_error("starting the scrub"))?;
     let served = ServiceParts {
-        file: complete.topology(),
+        file: settings.topology_file(),
         store: &store,
         keys: node.keys.as_ref(),
         settings,
-        http: &complete.http,
+        http: &settings.http,
         certs,
         names,
         me,
@@ -541,14 +522,17 @@ impl ServiceParts<'_> {
             versions: (names.version(), names.version()),
         };
         follower.start(&names, rpc.handle()).await;
-        let links = Peers::start(
-            rpc.handle(),
-            (self.settings, self.certs),
+        let dialler = Dialler {
+            addresses: self.settings.dial.clone(),
+            file: self.settings.topology.clone(),
+            certs: self.certs.cloned(),
             outboxes,
-            handle,
-            &greeting,
-            &edge,
-        );
+            driver: handle.clone(),
+            greeting: Arc::clone(&greeting),
+            names: edge.live_names().clone(),
+            edge: Some(Arc::clone(&edge)),
+        };
+        let links = dialler.start(rpc.handle());
         let reporter = rpc
             .serve(
                 listeners,

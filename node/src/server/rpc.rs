@@ -33,7 +33,8 @@ use crate::limits::{
 };
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
-use crate::settings::{HttpSettings, Settings};
+use crate::settings::HttpSettings;
+use crate::unstable::Settings;
 
 /// How long shutdown waits for the last error replies to be sent.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);

@@ -84,11 +84,11 @@ impl<T> Derived<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Described, TOPOLOGY_EXAMPLE};
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
     #[test]
     fn derived_value_is_computed_once_for_each_published_topology() {
-        let first = Described::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let first = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
         let live = LiveNames::new(Arc::new(first.names().unwrap()));
         let has_keyspace = Derived::new(live.clone(), |names| names.keyspace("added").is_some());
         assert!(!*has_keyspace.get());

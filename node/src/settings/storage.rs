@@ -16,7 +16,7 @@ const MEMORY_DIVISOR: u64 = 4;
 /// The smallest cache, in bytes. The engine divides its cache into up to 256 shards, and each must hold a block.
 const CACHE_BYTES_MIN: u64 = 4 << 20;
 
-/// The settings of a node's store that [`Settings`](super::Settings) does not contain.
+/// The settings of a node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StorageSettings {
@@ -40,7 +40,7 @@ impl Default for StorageSettings {
 }
 
 impl StorageSettings {
-    /// Merges the sources as [`Settings::load`](super::Settings::load) does.
+    /// Merges the sources, and reads these settings from them.
     ///
     /// # Errors
     /// [`SettingsError`] with the first invalid value.

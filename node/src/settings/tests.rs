@@ -7,7 +7,9 @@ use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 
+use super::node::build;
 use super::*;
+use crate::unstable::Settings;
 
 mod places;
 mod reference;
@@ -37,12 +39,9 @@ fn the_examples_are_valid_and_show_every_setting() {
         assert!(NODE_EXAMPLE.contains(field.name), "{}", field.name);
     }
     let loaded = Settings::load(Partial::default(), Partial::default(), file).unwrap();
-    assert_eq!(loaded.settings.node, "us-east-1");
-    assert_eq!(
-        loaded.settings.data_dir,
-        folder.path().join("data/us-east-1")
-    );
-    assert!(loaded.settings.reflection && !loaded.settings.rebuild);
+    assert_eq!(loaded.node, "us-east-1");
+    assert_eq!(loaded.data_dir, folder.path().join("data/us-east-1"));
+    assert!(loaded.reflection && !loaded.rebuild);
 }
 
 #[test]
@@ -63,15 +62,17 @@ fn flag_beats_environment_beats_file_beats_default_and_origins_are_kept() {
         ("log_level", "trace".to_owned()),
         ("data_dir", "d".to_owned()),
     ];
-    let loaded = Settings::load(Partial::flags(flags).unwrap(), environment, file).unwrap();
-    let settings = &loaded.settings;
+    let flags = Partial::flags(flags).unwrap();
+    let origins = Partial::merge(flags.clone(), environment.clone(), file.clone()).origins();
+    let loaded = Settings::load(flags, environment, file).unwrap();
+    let settings = &loaded;
     assert_eq!(settings.log_level, "trace");
     assert_eq!(settings.listen.port(), 3);
     assert_eq!(settings.peer_listen.port(), 2);
     assert_eq!(settings.metrics_listen.unwrap().port(), 9464);
     assert_eq!(settings.data_dir, Path::new("d"));
     let origin = |name| {
-        let found = loaded.origins.iter().find(|o| o.0 == name).unwrap();
+        let found = origins.iter().find(|o| o.0 == name).unwrap();
         found.2.clone()
     };
     assert_eq!(origin("log_level"), Origin::Flag);

@@ -18,11 +18,9 @@
 //! 9. `topology/dropped.rs`: dropped keyspaces.
 //! 10. `topology/protection.rs`: residency, read-only regions and encryption.
 //! 11. `topology/zones.rs`: the zones of nodes.
-//! 12. `topology/described.rs`: the public types of version 0.1.0, which cannot hold zones.
 
 pub(super) mod apply;
 pub(super) mod change;
-pub(super) mod described;
 mod dropped;
 pub(super) mod file;
 pub(super) mod fleet;
@@ -41,7 +39,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
-use self::described::Described;
+use self::file::TopologySpec;
 use self::protection::KEYS_TYPE;
 use super::problem::{Problem, SettingsError};
 use super::units::Span;
@@ -114,19 +112,27 @@ impl TopologySettings {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn from_text(path: &Path, text: &str) -> Result<TopologySettings, SettingsError> {
-        let Described {
+        let TopologySpec {
             topology,
             protections,
             witnesses,
-        } = Described::from_text(path, text)?;
+            zones,
+        } = TopologySpec::from_text(path, text)?;
         let lost = |name| {
             let what = format!(
-                "`{name}` has residency, part, encryption, read-only or witness settings that \
+                "`{name}` has residency, part, encryption, read-only, witness or zone settings that \
                 `TopologySettings` cannot represent"
             );
             Problem::new("", what, "read this file with `TopologySpec::from_text`")
         };
-        SettingsError::none_of(protections.keys().chain(&witnesses).map(lost).collect())?;
+        SettingsError::none_of(
+            protections
+                .keys()
+                .chain(&witnesses)
+                .chain(zones.keys())
+                .map(lost)
+                .collect(),
+        )?;
         Ok(topology)
     }
 

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use hansa_client::{Certs, Client, Consistency};
 use hansa_node::limits::{CONNECT_WITHIN, RECONNECT_PAUSE_MAX};
 use hansa_node::server::Listeners;
-use hansa_node::settings::{Plain, Settings};
+use hansa_node::settings::Plain;
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -237,7 +238,7 @@ impl Cluster {
         let begun = Instant::now();
         // The node's sockets close shortly after it stops.
         let listeners = loop {
-            match Listeners::bind(&settings) {
+            match Listeners::open(&settings) {
                 Ok(listeners) => break listeners,
                 Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
             }

@@ -11,7 +11,7 @@ use std::path::Path;
 use hansa_consistency::limits::REGIONS_MAX;
 
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
-use crate::settings::{Described, FIELDS, Partial};
+use crate::settings::{FIELDS, Partial, TopologySpec};
 
 const PAGE: &str = "docs/reference/settings.md";
 
@@ -214,7 +214,7 @@ fn settings_page_lists_every_key_that_the_parser_accepts() {
     let documented: Vec<&str> = FIELDS.iter().map(|it| it.name).collect();
     assert_eq!(accepted_keys(&error.problems[0].what), documented);
     for (_, name, file) in TABLES {
-        let error = Described::from_text(path, file).unwrap_err();
+        let error = TopologySpec::from_text(path, file).unwrap_err();
         let documented: Vec<&str> = settings_of(name).iter().map(|it| it.name).collect();
         assert_eq!(accepted_keys(&error.problems[0].what), documented);
     }
@@ -226,7 +226,7 @@ fn settings_page_gives_the_actual_keyspace_defaults() {
         epoch = 1
         regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] }]
         keyspaces = [{ name = "k", type = "register" }]"#;
-    let described = Described::from_text(Path::new("test.toml"), file).unwrap();
+    let described = TopologySpec::from_text(Path::new("test.toml"), file).unwrap();
     let keyspace = &described.topology.keyspaces[0];
     let documented = settings_of("KeyspaceFile");
     for (name, actual) in [

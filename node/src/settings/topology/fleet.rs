@@ -152,8 +152,9 @@ mod tests {
                 ..Fleet::default()
             };
             let file = "cluster_id = \"c\"\nepoch = 1\nregions = [{ name = \"us\", nodes = 3 }]";
-            let file = fleet.parse("t".as_ref(), file).unwrap();
-            match fleet.with_values(&file, &[format!("regions.us.nodes={count}")]) {
+            let pool = NodePool::new(fleet, Zones::new());
+            let file = pool.parse("t".as_ref(), file).unwrap();
+            match pool.with_values(&file, &[format!("regions.us.nodes={count}")]) {
                 Ok(it) => it.topology.nodes().map(|(_, it)| &*it.name).collect(),
                 Err(error) => error.to_string(),
             }
@@ -175,11 +176,13 @@ mod tests {
             let text = format!(
                 "cluster_id = \"c\"\nepoch = 1\n[[regions]]\nname = \"us\"\nnodes = {count}"
             );
-            let nodes = |it: crate::settings::Described| {
+            let nodes = |it: crate::settings::TopologySpec| {
                 let names = it.topology.nodes().map(|(_, it)| it.name.clone());
                 names.collect::<Vec<_>>().join(" ")
             };
-            fleet.parse("t".as_ref(), &text).map(nodes)
+            NodePool::new(fleet.clone(), Zones::new())
+                .parse("t".as_ref(), &text)
+                .map(nodes)
         };
         assert_eq!(file("1").unwrap(), "us-9");
         assert_eq!(file("3").unwrap(), "us-9 us-10 us-2");

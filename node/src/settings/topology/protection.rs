@@ -232,7 +232,7 @@ fn of_keys(keyspace: &KeyspaceSettings, own: &Protection) -> Option<FieldProblem
 
 #[cfg(test)]
 mod tests {
-    use crate::settings::{Described, Names};
+    use crate::settings::{Names, TopologySpec};
 
     const PART: &str = r#"name = "de", type = "register", part_of = "all", prefix = "de/""#;
 
@@ -246,8 +246,8 @@ mod tests {
             keyspaces = [{{ name = "all", type = "register" }}, {{ name = "people", type = "keys", regions = ["eu"] }}, {}]"#,
             more.join(", ")
         );
-        let file = Described::from_text("t".as_ref(), &text).map_err(|it| it.to_string())?;
-        let again = Described::from_text("t".as_ref(), &file.to_text().unwrap());
+        let file = TopologySpec::from_text("t".as_ref(), &text).map_err(|it| it.to_string())?;
+        let again = TopologySpec::from_text("t".as_ref(), &file.to_text().unwrap());
         assert_eq!(again.as_ref(), Ok(&file));
         Ok(file.names().unwrap())
     }

@@ -41,7 +41,7 @@ struct Subject {
 
 fn start(dir: &Path) -> (Running, String) {
     let settings = settings(1, 0, dir, Engine::Fjall);
-    let listeners = Listeners::bind(&settings).unwrap();
+    let listeners = Listeners::open(&settings).unwrap();
     let address = listeners.client_address().unwrap().to_string();
     (Running::start(settings, listeners), address)
 }

@@ -221,7 +221,7 @@ async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows
     client.compact().await;
     damage(&mut cluster, 0, &[2, 4], 7).await;
     let mut settings = cluster.settings(0).clone();
-    let refused = hansa_node::server::serve(settings.clone(), std::future::pending()).await;
+    let refused = super::support::serve(settings.clone(), std::future::pending()).await;
     let refused = refused.unwrap_err().to_string();
     assert!(
         refused.contains("only voting replica") && refused.contains("hansa salvage"),
@@ -256,7 +256,7 @@ async fn the_only_replica_is_salvaged_and_rebuilt_without_losing_its_intact_rows
     let range = found.lost.iter().find(covers).unwrap();
 
     settings.rebuild = true;
-    let node = Running::start(settings.clone(), Listeners::bind(&settings).unwrap());
+    let node = Running::start(settings.clone(), Listeners::open(&settings).unwrap());
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("after", "1").await;
     for row in (0..ROWS).filter(|it| *it != 7) {

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::{ApplyTopologyRequest, Level, TopologyRequest};
 

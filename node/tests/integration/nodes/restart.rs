@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use hansa_node::server::serve;
+use super::support::serve;
 use hansa_node::store::{self, Engine, Options};
 use hansa_proto::v1::{Level, StatusRequest};
 

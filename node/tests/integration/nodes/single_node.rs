@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use hansa_node::server::{Listeners, ServeError, serve};
+use hansa_node::server::{Listeners, ServeError};
 use hansa_node::store::Engine;
 use hansa_proto::v1;
 
@@ -106,7 +106,7 @@ async fn a_call_does_not_wait_for_delayed_acknowledgements() {
 async fn two_nodes_cannot_share_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(1, 0, dir.path(), Engine::Fjall);
-    let listeners = Listeners::bind(&settings).unwrap();
+    let listeners = Listeners::open(&settings).unwrap();
     let mut first_settings = settings.clone();
     first_settings.listen = listeners.client_address().unwrap();
     let running = Running::start(settings.clone(), listeners);

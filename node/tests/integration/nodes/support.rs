@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{
-    KeyspaceSettings, NodeSettings, RegionSettings, Settings, TopologySettings,
-};
+use hansa_node::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
@@ -67,6 +66,15 @@ fn topology(nodes: usize) -> TopologySettings {
     }
 }
 
+/// Binds the addresses of `settings`, and serves until `shutdown` completes.
+pub(crate) async fn serve(
+    settings: Settings,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    let listeners = Listeners::open(&settings)?;
+    server::run(settings, listeners, shutdown).await
+}
+
 /// Settings of one node over `dir`, on ports the operating system chooses.
 pub(crate) fn settings(nodes: usize, number: usize, dir: &Path, engine: Engine) -> Settings {
     let name = format!("node-{number}");
@@ -93,7 +101,7 @@ impl Running {
         };
         Running {
             stop,
-            served: tokio::spawn(server::serve_on(settings, listeners, shutdown)),
+            served: tokio::spawn(server::run(settings, listeners, shutdown)),
         }
     }
 
@@ -121,7 +129,7 @@ impl Running {
 
 /// Starts a node, waits until it answers, and stops it.
 pub(crate) async fn serve_briefly(settings: Settings) {
-    let listeners = Listeners::bind(&settings).unwrap();
+    let listeners = Listeners::open(&settings).unwrap();
     let address = listeners.client_address().unwrap().to_string();
     let node = Running::start(settings, listeners);
     let mut client = Client::connect(&address).await;
@@ -153,7 +161,7 @@ impl Cluster {
             .map(|number| settings(count, number, dirs[number].path(), engine))
             .collect();
         change(&mut all);
-        let listeners: Vec<_> = all.iter().map(|s| Listeners::bind(s).unwrap()).collect();
+        let listeners: Vec<_> = all.iter().map(|s| Listeners::open(s).unwrap()).collect();
         let dial: BTreeMap<_, _> = listeners
             .iter()
             .enumerate()
@@ -207,7 +215,7 @@ impl Cluster {
         let begun = std::time::Instant::now();
         // The sockets of an aborted node close shortly after the abort.
         let listeners = loop {
-            match Listeners::bind(&settings) {
+            match Listeners::open(&settings) {
                 Ok(listeners) => break listeners,
                 Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
             }

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{Settings, TopologySettings};
+use hansa_node::settings::TopologySettings;
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
@@ -53,7 +54,7 @@ impl Nodes {
             settings.engine = engine;
             settings
         });
-        let listeners = all.each_ref().map(|it| Listeners::bind(it).unwrap());
+        let listeners = all.each_ref().map(|it| Listeners::open(it).unwrap());
         let peers = listeners.each_ref().map(|it| it.peer_address().unwrap());
         let addresses = listeners.each_ref().map(|it| it.client_address().unwrap());
         let mut running = Vec::new();
@@ -66,7 +67,7 @@ impl Nodes {
             let shutdown = async {
                 let _ = stopped.await;
             };
-            let served = server::serve_on(settings.clone(), listeners, shutdown);
+            let served = server::run(settings.clone(), listeners, shutdown);
             running.push((stop, tokio::spawn(served)));
         }
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use hansa_node::server::{self, Listeners};
-use hansa_node::settings::{Join, Settings, TopologySettings};
+use hansa_node::settings::{Join, TopologySettings};
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::get_reply::Content;
@@ -189,8 +190,8 @@ impl Cluster<'_> {
         (settings.metrics_listen, settings.format_max) = (None, format_max);
         settings.join = if node == NEW { Join::File } else { Join::No };
         let (listeners, (stop, stopped)) =
-            (Listeners::bind(&settings).unwrap(), oneshot::channel());
-        let served = server::serve_on(settings, listeners, async { drop(stopped.await) });
+            (Listeners::open(&settings).unwrap(), oneshot::channel());
+        let served = server::run(settings, listeners, async { drop(stopped.await) });
         self.running.insert(node, (stop, tokio::spawn(served)));
     }
 

@@ -12,12 +12,12 @@ use std::time::SystemTime;
 use clap::Subcommand;
 use hansa_certs::files::Folder;
 use hansa_node::cipher::fresh_secret;
-use hansa_node::configuration::startup_names;
+use hansa_node::configuration::initial_names;
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, ServerSettings, Settings,
-    TOPOLOGY_EXAMPLE,
+    FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, TOPOLOGY_EXAMPLE,
 };
+use hansa_node::unstable::Settings;
 use serde_json::json;
 
 use super::join::Joiner;
@@ -62,12 +62,12 @@ Example:
 }
 
 /// Merges the settings: flags override the environment, then the file, then the defaults. A node that joins by URL gets an empty topology.
-pub(crate) fn load(sources: [Partial; 3]) -> Result<ServerSettings, Failure> {
+pub(crate) fn load(sources: [Partial; 3]) -> Result<Settings, Failure> {
     let [flags, environment, file] = sources.clone();
-    let joining = ServerSettings::load_joining(flags, environment, file).map_err(wrong)?;
+    let joining = Settings::load_joining(flags, environment, file).map_err(wrong)?;
     let [flags, environment, file] = sources;
     joining.map_or_else(
-        || ServerSettings::load(flags, environment, file).map_err(wrong),
+        || Settings::load(flags, environment, file).map_err(wrong),
         Ok,
     )
 }
@@ -141,14 +141,13 @@ pub(crate) fn run(
     let output = Output::new(printing.format);
     match command {
         ConfigCommand::Check(args) => {
-            let complete = load(sources(&args)?)?;
-            let settings = &complete.node;
+            let settings = &load(sources(&args)?)?;
             check_variables(&root_command())?;
             if let Join::Url(url) = &settings.join {
-                return check_joining(output, url, &complete);
+                return check_joining(output, url, settings);
             }
             check_addresses(settings)?;
-            check_data(&complete)?;
+            check_data(settings)?;
             check_certs(settings)?;
             check_keys(settings)?;
             let topology = &settings.topology;
@@ -180,9 +179,8 @@ pub(crate) fn run(
 }
 
 /// Runs the checks that do not need the topology, which a joining node fetches from the cluster.
-fn check_joining(output: Output, url: &str, complete: &ServerSettings) -> Result<Code, Failure> {
-    Joiner::new(url, complete)?;
-    let settings = &complete.node;
+fn check_joining(output: Output, url: &str, settings: &Settings) -> Result<Code, Failure> {
+    Joiner::new(url, settings)?;
     check_certs(settings)?;
     check_keys(settings)?;
     let (node, json) = (&settings.node, json!({"ok": true, "node": settings.node}));
@@ -287,9 +285,9 @@ fn fail_if_any(wrong: Vec<String>) -> Result<(), Failure> {
 }
 
 /// Checks that the data directory belongs to this node, as the node does at startup.
-fn check_data(settings: &ServerSettings) -> Result<(), Failure> {
+fn check_data(settings: &Settings) -> Result<(), Failure> {
     let wrong = |error: String| Failure::local(error);
-    let dir = &settings.node.data_dir;
+    let dir = &settings.data_dir;
     let found = match Identity::read(&dir.join("identity")) {
         // The node often runs as a different user than this check. It checks the directory itself at startup.
         Err(IdentityError::Io { path, source, .. }) => {
@@ -304,9 +302,9 @@ fn check_data(settings: &ServerSettings) -> Result<(), Failure> {
     let Some(mut identity) = found else {
         return Ok(());
     };
-    let names = startup_names(settings).map_err(|error| wrong(error.to_string()))?;
+    let names = initial_names(settings).map_err(|error| wrong(error.to_string()))?;
     let fits = identity
-        .check(dir, names.cluster_id(), &settings.node.node)
+        .check(dir, names.cluster_id(), &settings.node)
         .and_then(|()| identity.take_layout(dir, names.layout()));
     fits.map_err(|error| wrong(error.to_string()))
 }

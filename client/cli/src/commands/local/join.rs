@@ -9,7 +9,7 @@ use hansa_client::admin::{NodeInfo, TopologyReply};
 use hansa_client::{Admin, Certs, Error, ErrorKind};
 use hansa_node::configuration::{fetched_file, is_kept, keep_fetched};
 use hansa_node::limits::JOINING_KEPT_FOR;
-use hansa_node::settings::{ServerSettings, Settings};
+use hansa_node::unstable::Settings;
 use tokio::task::JoinSet;
 
 use crate::connect::described::described;
@@ -36,9 +36,8 @@ pub(crate) struct Joiner {
 
 impl Joiner {
     /// Creates the joiner for the node that these settings describe.
-    pub(crate) fn new(url: &str, settings: &ServerSettings) -> Result<Joiner, Failure> {
-        let own = &settings.node;
-        let address = |listen: SocketAddr| match &own.advertise {
+    pub(crate) fn new(url: &str, settings: &Settings) -> Result<Joiner, Failure> {
+        let address = |listen: SocketAddr| match &settings.advertise {
             _ if listen.port() == 0 => Err(Failure::local(
                 "--join URL requires fixed ports that other nodes can connect to; set --listen \
                  and --peer-listen to ports other than 0",
@@ -50,21 +49,21 @@ impl Joiner {
             ))),
             None => Ok(listen.to_string()),
         };
-        let certs = own
+        let certs = settings
             .certs
             .as_ref()
-            .map(|dir| Certs::new(dir).user(&own.node));
+            .map(|dir| Certs::new(dir).user(&settings.node));
         Ok(Joiner {
             url: url_of(url, certs.is_some()),
-            region: own.region.clone().unwrap_or_default(),
+            region: settings.region.clone().unwrap_or_default(),
             node: NodeInfo {
-                name: own.node.clone(),
-                peer_address: address(own.peer_listen)?,
-                client_address: address(own.listen)?,
+                name: settings.node.clone(),
+                peer_address: address(settings.peer_listen)?,
+                client_address: address(settings.listen)?,
                 zone: settings.joining_zone.clone().unwrap_or_default(),
             },
             certs,
-            data_dir: own.data_dir.clone(),
+            data_dir: settings.data_dir.clone(),
         })
     }
 

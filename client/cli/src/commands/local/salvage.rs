@@ -50,7 +50,7 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<Code, Failure> {
     let nothing_saved = |why| Failure::local(format!("{why}; nothing was saved"));
     let source = Source::open(&settings, args.from.as_deref()).map_err(nothing_saved)?;
     let directory = &args.directory;
-    if is_inside(directory, &settings.node.data_dir) {
+    if is_inside(directory, &settings.data_dir) {
         let why = format!(
             "{} is inside the node's data directory; use a directory on another disk",
             directory.display()

@@ -3,8 +3,9 @@
 use clap::Args;
 use hansa_node::configuration::fetched_file;
 use hansa_node::format::NEXT_VERSION;
-use hansa_node::server::{Listeners, serve_with};
-use hansa_node::settings::{Join, Partial, ServerSettings};
+use hansa_node::server::{self, Listeners};
+use hansa_node::settings::{Join, Partial};
+use hansa_node::unstable::Settings;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::config::{check_certs, load, sources, wrong};
@@ -51,7 +52,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     // Read once: the file may be a pipe.
     let sources = sources(&args.node)?;
     let mut settings = load(sources.clone())?;
-    hansa_node::telemetry::init(settings.node.log_format, &settings.node.log_level)
+    hansa_node::telemetry::init(settings.log_format, &settings.log_level)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
     hansa_node::mutant::warn();
@@ -68,21 +69,20 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
         });
     };
     tokio::pin!(shutdown);
-    if let Join::Url(url) = &settings.node.join {
+    if let Join::Url(url) = &settings.join {
         let joiner = Joiner::new(url, &settings)?;
-        if !fetched_file(&settings.node.data_dir).exists() {
+        if !fetched_file(&settings.data_dir).exists() {
             // With a certificate that the cluster rejects, the node would retry fetching the topology forever.
-            check_certs(&settings.node)?;
+            check_certs(&settings)?;
         }
         tokio::select! {
             fetched = join(joiner, sources) => settings = fetched?,
             () = &mut shutdown => return Ok(Code::Ok),
         }
     }
-    settings.node.rebuild = args.rebuild;
-    let listeners =
-        Listeners::bind(&settings.node).map_err(|error| Failure::Node(error.to_string()))?;
-    match serve_with(settings, listeners, shutdown).await {
+    settings.rebuild = args.rebuild;
+    let listeners = Listeners::open(&settings).map_err(|error| Failure::Node(error.to_string()))?;
+    match server::run(settings, listeners, shutdown).await {
         Ok(()) => Ok(Code::Ok),
         Err(error) => Err(Failure::Node(error.to_string())),
     }
@@ -93,15 +93,15 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
 async fn join(
     joiner: Joiner,
     [flags, environment, file]: [Partial; 3],
-) -> Result<ServerSettings, Failure> {
+) -> Result<Settings, Failure> {
     let path = joiner.topology_file().await?.display().to_string();
     let flags = Partial::flags([("topology", path)])
         .map_err(wrong)?
         .over(flags);
-    let mut settings = ServerSettings::load(flags, environment, file).map_err(wrong)?;
-    settings.node.is_fetched = true;
-    joiner.check_cluster(&settings.node).await?;
-    tokio::spawn(joiner.keep_announcing(settings.node.clone()));
+    let mut settings = Settings::load(flags, environment, file).map_err(wrong)?;
+    settings.is_fetched = true;
+    joiner.check_cluster(&settings).await?;
+    tokio::spawn(joiner.keep_announcing(settings.clone()));
     Ok(settings)
 }
 

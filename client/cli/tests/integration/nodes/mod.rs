@@ -7,10 +7,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{
-    KeyspaceSettings, NodeSettings, RegionSettings, Settings, TopologySettings,
-};
+use hansa_node::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
 use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -106,7 +105,7 @@ impl Cluster {
             settings.metrics_listen = None;
             settings.engine = Engine::Memory;
             change(&mut settings);
-            let listeners = Listeners::bind(&settings).unwrap();
+            let listeners = Listeners::open(&settings).unwrap();
             settings.listen = listeners.client_address().unwrap();
             settings.peer_listen = listeners.peer_address().unwrap();
             (settings, listeners)
@@ -144,7 +143,7 @@ impl Cluster {
             let shutdown = async {
                 let _ = stopped.await;
             };
-            server::serve_on(settings, listeners, shutdown).await
+            server::run(settings, listeners, shutdown).await
         });
         Running { stop, served }
     }

@@ -166,7 +166,7 @@ fn readers_miss_no_changes_while_nodes_restart() {
             keep(&mut copy, page(&cluster, &mut watch));
         }
         let settings = cluster.settings[away].clone();
-        cluster.nodes[away] = Some(cluster.run(&settings, Listeners::bind(&settings).unwrap()));
+        cluster.nodes[away] = Some(cluster.run(&settings, Listeners::open(&settings).unwrap()));
         while once.len() < (round + 1) * EACH {
             once.extend(keys(page(&cluster, &mut stable)));
         }

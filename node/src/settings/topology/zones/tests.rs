@@ -8,7 +8,7 @@ use hansa_consistency::key::{NodeId, RegionId};
 
 use super::*;
 use crate::settings::{
-    Described, Fleet, Names, NodePool, NodeSettings, Procedure, Protections, Reuse, TopologySpec,
+    Fleet, Names, NodePool, NodeSettings, Procedure, Protections, Reuse, TopologySpec,
 };
 
 const FILE: &str = r#"cluster_id = "c"
@@ -63,7 +63,7 @@ fn the_zones_of_a_file_reach_the_core_and_survive_printing() {
         [&[NodeId(3)][..], &[NodeId(1)], &[NodeId(0), NodeId(2)]]
     );
     assert_eq!(names.zone(NodeId(3)), Some("z"));
-    let error = Described::from_text("t".as_ref(), &text).unwrap_err();
+    let error = TopologySpec::from_text("t".as_ref(), &text).unwrap_err();
     assert!(error.to_string().contains("has zones"), "{error}");
     assert!(!zoned("").to_text().unwrap().contains("zone"));
 }

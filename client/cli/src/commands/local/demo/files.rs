@@ -261,7 +261,8 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use hansa_node::settings::{Partial, Settings, StorageSettings, TopologySpec};
+    use hansa_node::settings::{Partial, StorageSettings, TopologySpec};
+    use hansa_node::unstable::Settings;
 
     use super::super::links;
     use super::super::ports::BASE_DEFAULT;
@@ -282,11 +283,11 @@ mod tests {
                 StorageSettings::load(Partial::default(), Partial::default(), file.clone());
             assert_eq!(storage.unwrap().cache_bytes, 16 << 20);
             let loaded = Settings::load(Partial::default(), Partial::default(), file).unwrap();
-            assert_eq!(loaded.settings.listen, ports.client(node));
-            assert_eq!(loaded.settings.dial.len(), 4, "the nodes of two regions");
+            assert_eq!(loaded.listen, ports.client(node));
+            assert_eq!(loaded.dial.len(), 4, "the nodes of two regions");
             let own = shape.nodes_of(shape.region_of(node));
             for neighbour in own.map(|node| shape.node_name(node)) {
-                assert!(!loaded.settings.dial.contains_key(&neighbour));
+                assert!(!loaded.dial.contains_key(&neighbour));
             }
         }
     }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::{Dialler, Outboxes, Peers};
+use super::Settings;
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
+use crate::peers::{Dialler, Outboxes, Peers};
 use crate::service::Edge;
-use crate::settings::{LiveNames, Names, Settings};
+use crate::settings::{LiveNames, Names};
 
 /// The arguments of [`Peers::start`] that follow the runtime.
 ///
@@ -32,7 +33,8 @@ impl StartArguments
     fn start(self, runtime: &Handle) -> Peers {
         let ((settings, certs), outboxes, driver, greeting, edge) = self;
         let dialler = Dialler {
-            settings: settings.clone(),
+            addresses: settings.dial.clone(),
+            file: settings.topology.clone(),
             certs: certs.cloned(),
             outboxes,
             driver: driver.clone(),
@@ -56,7 +58,8 @@ impl StartArguments
     fn start(self, runtime: &Handle) -> Peers {
         let (settings, names, outboxes, driver, greeting) = self;
         let dialler = Dialler {
-            settings: settings.clone(),
+            addresses: settings.dial.clone(),
+            file: settings.topology.clone(),
             certs: None,
             outboxes,
             driver: driver.clone(),
@@ -65,5 +68,18 @@ impl StartArguments
             edge: None,
         };
         dialler.start(runtime)
+    }
+}
+
+#[doc(hidden)]
+impl Peers {
+    /// Dials every peer on `runtime`, and tells the driver when a link comes up or breaks.
+    ///
+    /// Two argument lists are accepted, one for each released signature. See [`StartArguments`].
+    pub fn start<A, B, C, D, E>(runtime: &Handle, a: A, b: B, c: C, d: D, e: E) -> Peers
+    where
+        (A, B, C, D, E): StartArguments,
+    {
+        (a, b, c, d, e).start(runtime)
     }
 }

@@ -4,15 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::TopologySettings;
-use super::apply::ChangeRefused;
-use super::change::{Change, Procedure};
-use super::file::TopologySpec;
-use super::fleet::{Fleet, NodePool};
-use super::names::Names;
-use super::protection::Protections;
-use super::zones::Zones;
-use crate::settings::problem::{Problem, SettingsError};
+use crate::settings::{
+    Change, ChangeRefused, Fleet, Names, NodePool, Problem, Procedure, Protections, SettingsError,
+    TopologySettings, TopologySpec, Zones,
+};
 
 /// The contents of a topology file without zones. [`TopologySpec`] can hold any topology.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +40,7 @@ impl From<Described> for TopologySpec {
 
 impl TopologySpec {
     /// Separates the zones from the rest of the topology.
-    pub(crate) fn split_zones(self) -> (Described, Zones) {
+    pub(super) fn split_zones(self) -> (Described, Zones) {
         let described = Described {
             topology: self.topology,
             protections: self.protections,
@@ -55,7 +50,7 @@ impl TopologySpec {
     }
 
     /// Converts a topology that has no zones.
-    pub(in crate::settings) fn without_zones(self) -> Result<Described, SettingsError> {
+    pub(super) fn without_zones(self) -> Result<Described, SettingsError> {
         let (described, zones) = self.split_zones();
         if zones.is_empty() {
             return Ok(described);
@@ -161,6 +156,7 @@ impl Described {
     }
 }
 
+#[doc(hidden)]
 impl Fleet {
     /// See [`NodePool::parse`].
     ///
