@@ -76,6 +76,8 @@ pub mod gap;
 pub mod key;
 pub mod layout;
 mod legacy;
+#[cfg(test)]
+mod legacy_tests;
 pub mod limits;
 pub mod message;
 pub mod mutants;

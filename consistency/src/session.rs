@@ -419,7 +419,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
+        fn decoding_a_token_of_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
             let _ = SessionToken::decode(HERE, late(), &Bytes::from(bytes));
         }
     }

@@ -30,7 +30,8 @@ pub enum Repair {
         /// Whether an operator is waiting for the outcome.
         urgent: bool,
     },
-    /// Postpones the comparison, because entries are in flight or too many comparisons are running.
+    /// From the follower: postpones the comparison, because entries are in flight or too many comparisons are running. From the
+    /// leader: ends a comparison in which the follower has no rows to send.
     Later {
         /// The number of the comparison.
         number: u64,

@@ -306,9 +306,10 @@ fn the_tombstone_search_visits_empty_shards_in_small_steps_after_a_restart() {
         .retain(|(family, _), _| *family != Family::Data);
     alone.restart();
     let scans = [(); 3].map(|()| {
+        let scans = alone.disk.scans_of_rows.take();
         alone.now.monotonic += Duration::from_millis(COLLECT_LOOK_MS);
         alone.feed(Event::Tick);
-        alone.disk.scans_of_rows.take()
+        scans
     });
     let most = COLLECT_BYTES_SEEN / COLLECT_ROW_BYTES;
     assert!(

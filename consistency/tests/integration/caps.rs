@@ -159,6 +159,7 @@ fn caps_on_the_conflict_log_keep_the_newest_conflicts_across_a_restart() {
 #[test]
 fn caps_on_gaps_hide_no_loss_from_a_session() {
     let mut play = Play::new(Rules::default());
+    run_all(&mut play, &["found a,b,c", "tick 2s"]);
     let losses = GAPS_MAX + 2;
     for loss in 0..losses {
         run_all(&mut play, &["isolate b", "tick 4s"]);
@@ -255,6 +256,21 @@ fn caps_on_the_lag_of_a_replica_only_postpone_a_comparison() {
     run_all(&mut play, &["release", "tick 5s"]);
     expect(&mut play, "b get registers/lost", "value v");
     assert_eq!(play.run("digests"), "equal");
+}
+
+#[test]
+fn caps_on_followed_comparisons_skip_no_shard_of_a_sweep_without_differences() {
+    let mut play = Play::new(Rules::default());
+    let shards = play.cluster.topology.shards().count();
+    for key in 0..4 * shards {
+        play.run(&format!("a put registers/k{key} v"));
+    }
+    lower(&mut play, |it| {
+        (it.caps.followed_comparisons, it.caps.led_comparisons) = (1, 1);
+        it.caps.compared_entries = 0;
+    });
+    run_all(&mut play, &["tick 2s", "repair a", "tick 8s"]);
+    assert_eq!(compared_with_b(&play, A), shards);
 }
 
 #[test]

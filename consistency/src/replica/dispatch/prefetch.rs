@@ -140,6 +140,7 @@ impl Replica {
                     self.prefetch_register(&tombstone.row, reads);
                 }
             }
+            Message::Collected(_) => self.prefetch_collection(reads),
             Message::Repair(Repair::Rows { rows, .. }) => {
                 for (row, _) in rows {
                     prefetch_row(row, reads);
@@ -164,7 +165,10 @@ impl Replica {
     #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         match &task.0 {
-            Timer::Collect => self.prefetch_tombstone_search(now, reads),
+            Timer::Collect => {
+                self.prefetch_collection(reads);
+                self.prefetch_tombstone_search(now, reads);
+            }
             Timer::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
                 let records = self.batches.shard_deletion_records;
@@ -326,6 +330,13 @@ impl Replica {
                     prefetch_row(&row, reads);
                 }
             }
+        }
+    }
+
+    /// The rows of the tombstone collection that this replica leads.
+    fn prefetch_collection(&self, reads: &mut dyn Prefetcher) {
+        for row in self.collected_rows() {
+            self.prefetch_register(row, reads);
         }
     }
 

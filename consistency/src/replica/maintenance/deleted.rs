@@ -108,7 +108,10 @@ impl Replica {
             .take_while(|(since, _)| *since < before)
             .filter(|(_, shard)| self.may_collect(now, *shard) && self.leads(now, *shard))
             .map(|(_, shard)| (*shard, Bytes::new()));
-        search.seen.clone().into_iter().chain(next).collect()
+        let (batch, tries) = &search.batch;
+        let is_retried = search.votes_fixed && *tries < COLLECT_TRIES_MAX;
+        let first = if is_retried { batch } else { &search.seen };
+        first.clone().into_iter().chain(next).collect()
     }
 
     /// The next shard that has a sufficiently old deletion and in which it is this replica's turn to lead.

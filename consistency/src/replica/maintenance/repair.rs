@@ -615,6 +615,9 @@ impl Replica {
         if receiving {
             let rows = there.map(|there| there.into_iter().collect());
             self.send_repair_message(turn, with, Repair::Send { number, rows });
+        } else {
+            // The follower has nothing to send, and can free its place for the next comparison.
+            self.send_repair_message(turn, with, Repair::Later { number });
         }
         self.end_comparison_if_done(turn, number);
     }
@@ -666,6 +669,8 @@ impl Replica {
             Repair::Later { number } => {
                 if self.led_comparison(from, number).is_some() {
                     self.abandon_comparison(turn.now.monotonic, number);
+                } else {
+                    self.maintenance.repairs.answered.remove(&(from, number));
                 }
             }
             Repair::Symbols {

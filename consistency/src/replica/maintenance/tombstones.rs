@@ -122,6 +122,12 @@ impl Replica {
         self.schedule_collection(turn.now.monotonic + Duration::from_millis(pause));
     }
 
+    /// The rows of the collection that this replica leads.
+    pub(crate) fn collected_rows(&self) -> impl Iterator<Item = &Row> {
+        let round = self.maintenance.collection.round.iter();
+        round.flat_map(|it| &it.ask.rows).map(|it| &it.row)
+    }
+
     /// Sets the collection timer.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
         let before = std::mem::replace(&mut self.maintenance.collection.due, at);

@@ -244,8 +244,6 @@ fn differences(mut profile: Profile, random: &mut Random) -> Setup {
     };
     profile.retention.heartbeat_logs *= sizes.scale();
     sizes.batches.repair_rows = [3, 8, 32][random.below(3) as usize];
-    // A follower keeps a finished comparison for ten seconds, so many small comparisons would be postponed to the next sweep.
-    sizes.batches.caps.followed_comparisons = usize::MAX;
     caps::lower_some(caps::OF_REPAIR, &mut sizes.batches, random);
     Setup {
         sizes,

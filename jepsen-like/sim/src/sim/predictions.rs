@@ -9,16 +9,19 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Now;
-use hansa_consistency::key::{OpId, Order};
+use hansa_consistency::key::{NodeId, Order};
 use hansa_consistency::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
 use hansa_consistency::replica::Replica;
-use hansa_consistency::unstable::{Effect, Event};
+use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
 use super::disk::Disk;
 
 /// Whether a step for this kind of event may read records of this family without a prediction.
 fn is_excused(event: &str, family: Family) -> bool {
-    if std::env::var_os("UNP").is_some() {
+    if family != Family::Ledger
+        && !matches!(event, "chain" | "readmit" | "handover" | "roster")
+        && std::env::var_os("UNP").is_some()
+    {
         let b = std::backtrace::Backtrace::force_capture().to_string();
         let f: Vec<&str> = b
             .lines()
@@ -35,15 +38,28 @@ fn is_excused(event: &str, family: Family) -> bool {
     true
 }
 
-/// The keys of the records that one prediction has loaded.
-type Loaded = BTreeSet<(Family, Bytes)>;
+/// The keys that one prediction has loaded, whether or not they have a record.
+#[derive(Clone, Debug, Default)]
+struct Loaded {
+    keys: BTreeSet<(Family, Bytes)>,
+    ranges: Vec<ScanRange>,
+}
+
+impl Loaded {
+    fn contains(&self, key: &(Family, Bytes)) -> bool {
+        let covers = |it: &ScanRange| {
+            it.family == key.0 && it.from <= key.1 && it.to.as_ref().is_none_or(|to| key.1 < *to)
+        };
+        self.keys.contains(key) || self.ranges.iter().any(covers)
+    }
+}
 
 /// The predictions of one node.
 #[derive(Debug, Default)]
 pub(super) struct Predictions {
     step: Loaded,
-    /// The records of the requests that have no reply yet. Any later step can resume such a request.
-    open_requests: BTreeMap<OpId, Loaded>,
+    /// The records of the requests that have no reply yet, by the node that forwarded each request and its number. Any later step can resume such a request.
+    open_requests: BTreeMap<(Option<NodeId>, u64), Loaded>,
     violation: RefCell<Option<String>>,
 }
 
@@ -59,16 +75,21 @@ impl Predictions {
     ) -> Option<CheckedReader<'a>> {
         let mut loader = Loader {
             disk,
-            loaded: Loaded::new(),
+            loaded: Loaded::default(),
         };
         let name = match event {
             Event::Request { id, request } => {
                 replica.predict_request(now, request, &mut loader);
-                self.open_requests.insert(*id, loader.loaded.clone());
+                self.open_requests
+                    .insert((None, id.0), loader.loaded.clone());
                 request.command.name()
             }
             Event::Received(envelope) => {
                 replica.predict_message(now, &envelope.message, &mut loader);
+                if let Message::Forward { id, .. } = &envelope.message {
+                    self.open_requests
+                        .insert((Some(envelope.from), *id), loader.loaded.clone());
+                }
                 envelope.message.name()
             }
             Event::Task(task) => {
@@ -76,7 +97,7 @@ impl Predictions {
                 "task"
             }
             Event::Cancelled { id } => {
-                self.open_requests.remove(id);
+                self.open_requests.remove(&(None, id.0));
                 return None;
             }
             Event::Started => {
@@ -96,9 +117,19 @@ impl Predictions {
     /// Notes the effects of a step.
     pub(super) fn observe(&mut self, effects: &[Effect]) {
         for effect in effects {
-            if let Effect::Reply { id, .. } = effect {
-                self.open_requests.remove(id);
-            }
+            let request = match effect {
+                Effect::Reply { id, .. } => (None, id.0),
+                Effect::Send {
+                    to,
+                    envelope:
+                        Envelope {
+                            message: Message::Forwarded { id, .. },
+                            ..
+                        },
+                } => (Some(*to), *id),
+                _ => continue,
+            };
+            self.open_requests.remove(&request);
         }
     }
 
@@ -116,7 +147,7 @@ struct Loader<'a> {
 
 impl Prefetcher for Loader<'_> {
     fn get(&mut self, family: Family, key: &Bytes) -> Option<Bytes> {
-        self.loaded.insert((family, key.clone()));
+        self.loaded.keys.insert((family, key.clone()));
         self.disk.get(family, key).ok().flatten()
     }
 
@@ -125,7 +156,6 @@ impl Prefetcher for Loader<'_> {
         let mut each = |key: &[u8], value: Bytes| {
             let key = Bytes::copy_from_slice(key);
             visit(&key, &value);
-            self.loaded.insert((range.family, key.clone()));
             if records >= range.records || bytes >= range.bytes {
                 end = Prefetched::Until(match range.order.is_descending() {
                     true => key,
@@ -141,6 +171,13 @@ impl Prefetcher for Loader<'_> {
         let scanned = self
             .disk
             .scan_ordered(range.family, from, to, range.order, &mut each);
+        let mut covered = range.clone();
+        match &end {
+            Prefetched::Until(next) if range.order.is_descending() => covered.from = next.clone(),
+            Prefetched::Until(next) => covered.to = Some(next.clone()),
+            _ => {}
+        }
+        self.loaded.ranges.push(covered);
         scanned.map_or(Prefetched::Missing, |()| end)
     }
 }
