@@ -12,7 +12,7 @@ const DIGITS: usize = 12;
 
 fn main() {
     println!("cargo::rerun-if-env-changed=BUILD_COMMIT");
-    // Builds without a repository, such as the container image, name the commit themselves.
+    // Builds without a repository, such as the container image, set `BUILD_COMMIT` themselves.
     let named = env::var("BUILD_COMMIT").ok().filter(|it| !it.is_empty());
     let commit = named.or_else(packaged_commit).or_else(checked_out_commit);
     let commit = commit.as_deref().unwrap_or("unknown");
@@ -31,7 +31,7 @@ fn packaged_commit() -> Option<String> {
 fn checked_out_commit() -> Option<String> {
     // Sources that were unpacked inside another project must not report that project's commit.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
-    // A checkout changes HEAD. A commit changes the branch's file, or creates it if the branch was packed; the reflog covers that.
+    // A checkout changes HEAD, and a commit changes the branch's file. A packed branch has no file to watch, so also watch the reflog.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name])?;

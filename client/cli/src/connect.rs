@@ -43,8 +43,8 @@ use tokio::time::{Instant, sleep};
 use self::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 
-/// The request numbers that the stored session skips while a command runs. If the command is killed, none of the numbers that it
-/// used is reused. A session has 2^32 numbers.
+/// How many request numbers a command reserves in the session file while it runs. If the command is killed, the next command skips
+/// them, so no number is reused. A session has 2^32 numbers.
 const WRITES_AHEAD: u32 = 1 << 20;
 
 /// The polling interval of [`ask_until`].
@@ -76,8 +76,9 @@ pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
 }
 
 impl ConnectionOptions {
-    /// The trusted CA and the certificate to present. The certificate is that of the named user, or else the first that exists of
-    /// `root` and the node in `HANSA_NODE`. No certificate is presented if there is a token.
+    /// The trusted CA and the certificate to present. This is the named user's certificate. If no user is named, it is the
+    /// certificate of `root` if that exists, and otherwise that of the node in `HANSA_NODE`. No certificate is presented if there
+    /// is a token.
     pub(crate) fn credentials(&self) -> Option<Certs> {
         let certs = Certs::new(self.certs.as_ref()?);
         Some(match self.certificate_name() {

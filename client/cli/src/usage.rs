@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_found_however_it_is_written() {
+    fn every_spelling_of_the_output_option_is_recognized() {
         let found = |line: &str| json(line.split(' ').map(OsString::from));
         for line in [
             "hansa kv -o json",

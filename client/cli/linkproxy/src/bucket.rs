@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::settings::Direction;
 
-/// The maximum burst after an idle period, as a duration at the current rate. It exceeds a timer's lateness on a healthy machine,
-/// so lateness does not reduce the bandwidth. It is also short compared with the second over which the limit is exact.
+/// The maximum burst after an idle period, as a duration at the current rate. It is long enough that a late timer on a healthy
+/// machine does not reduce the bandwidth. It is short enough that the throughput over one second stays close to the limit.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The buckets of a link.
@@ -26,8 +26,8 @@ impl Buckets {
     }
 }
 
-/// The limit of one direction. It stores the time at which all granted bytes will have been sent, which is exact at every rate and
-/// needs no refill.
+/// The bandwidth limit of one direction. Instead of a token count, it stores the time at which all granted bytes will have been
+/// sent. This is exact at every rate and needs no refill.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket(Mutex<Option<Granted>>);
 
@@ -63,7 +63,7 @@ pub(crate) fn piece(rate: NonZeroU64) -> usize {
 /// The time needed to send these bytes.
 fn duration(rate: NonZeroU64, bytes: usize) -> Duration {
     let nanoseconds = bytes as u128 * 1_000_000_000 / u128::from(rate.get());
-    // A piece takes at most one burst, or one second at one byte per second.
+    // The result fits in a u64: sending one `piece` takes at most `BURST`, or one second at the lowest rate.
     Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
 }
 
@@ -103,7 +103,8 @@ mod tests {
                 let carried = carried(&Bucket::default(), rate(bytes), start, end, late);
                 let most_under = 2 * piece(rate(bytes)) as u64;
                 assert!(carried <= bytes, "{carried} of {bytes}");
-                // If the timer is late by more than a piece takes, the sender falls behind. A burst compensates only for brief lateness.
+                // The sender falls behind if the timer's delay exceeds the time to send one piece. A burst compensates only for
+                // short delays.
                 if late.is_zero() || bytes <= 1_000_000 {
                     assert!(
                         carried + most_under >= bytes,

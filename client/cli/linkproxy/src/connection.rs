@@ -53,8 +53,8 @@ pub(crate) async fn run(client: TcpStream, context: &Context, number: u64, born:
     if matches!(dialled, Dialled::Nobody) {
         return reset(client);
     }
-    // Watching for the client's close consumed its "readable" events. A new registration reports the data that is already there. It
-    // fails only if memory runs out, and then dropping the sockets closes both.
+    // Watching for the client's close consumed the socket's "readable" events. Register the socket again, so that data that has
+    // already arrived is reported. This fails only if memory runs out, and returning then closes both sockets.
     let Ok(mut client) = client.into_std().and_then(TcpStream::from_std) else {
         return;
     };
@@ -131,8 +131,7 @@ async fn closed_by_peer(stream: &TcpStream) -> io::Result<()> {
         if stream.ready(Interest::READABLE).await?.is_read_closed() {
             return Ok(());
         }
-        // Clears the "readable" flag and leaves the bytes, so that the next
-        // round waits for the next event.
+        // Clear the "readable" flag without consuming any bytes, so that the next iteration waits for a new event.
         let untouched = stream.try_io(Interest::READABLE, || -> io::Result<()> {
             Err(io::ErrorKind::WouldBlock.into())
         });

@@ -28,8 +28,7 @@ pub struct DirectionCounters {
     /// Bytes written to the receiving end. The difference from `bytes_in` is in flight, is held back, or was lost with its
     /// connection or in [`Cut::HalfOpen`](crate::Cut::HalfOpen).
     pub bytes_out: u64,
-    /// Connections that reached the target and whose direction still carries
-    /// bytes, that is, is not yet half-closed.
+    /// Connections that have reached the target and are not yet half-closed in this direction.
     pub connections: u64,
 }
 

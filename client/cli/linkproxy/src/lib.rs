@@ -17,7 +17,7 @@
 //!     LinkSettings::symmetric(one_way),
 //! )
 //! .await?;
-//! // Cut the way to the target, keep the way back.
+//! // Cut the traffic to the target, but not the replies.
 //! link.set(Direction::Forward, DirectionSettings { cut: Cut::Blackhole, ..one_way });
 //! link.shutdown().await;
 //! # Ok(())

@@ -217,8 +217,7 @@ impl Line<'_> {
         }
     }
 
-    /// Waits until the direction is open. Returns false if it is permanently broken. Also returns if the link stops, because the
-    /// connection is then being dropped.
+    /// Waits until the direction is open, and returns true. Returns false if the direction is permanently broken or the link stops.
     async fn until_open(&self, state: &mut watch::Receiver<State>) -> bool {
         let is_broken = |state: &State| state.is_broken(self.direction, &self.born);
         let is_open = |state: &State| state.settings.direction(self.direction).cut == Cut::Open;
@@ -236,8 +235,8 @@ pub(crate) async fn swallow(from: &mut (impl AsyncRead + Unpin), cells: &Directi
     }
 }
 
-/// Draws delays and losses: SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom
-/// number generators", OOPSLA 2014), so that a run can be repeated.
+/// A seeded random number generator for delays and losses, so that a run can be repeated. The algorithm is SplitMix64 (Steele, Lea,
+/// Flood: "Fast splittable pseudorandom number generators", OOPSLA 2014).
 struct Dice(u64);
 
 impl Dice {

@@ -106,7 +106,7 @@ impl Link {
     }
 }
 
-/// Accepts until the link ends, then waits for its connections.
+/// Accepts connections until the link stops, then waits for those connections to end.
 async fn accept(listener: TcpListener, context: Arc<Context>) {
     let mut connections = JoinSet::new();
     let mut ended = std::pin::pin!(ended(context.state.clone()));

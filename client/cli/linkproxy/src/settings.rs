@@ -19,9 +19,9 @@ pub const LOSS_MAX: u16 = 1000;
 /// One of the two directions of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
-    /// From the client that connected to the target.
+    /// From the client to the target.
     Forward,
-    /// From the target to the client that connected.
+    /// From the target to the client.
     Backward,
 }
 
@@ -152,7 +152,7 @@ pub(crate) struct State {
     breaks: [u64; 2],
 }
 
-/// A link's cut counts at the time when a connection was accepted.
+/// A link's *cut counts* (its numbers of resets and half-open cuts) at the time when a connection was accepted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Born {
     pub(crate) resets: u64,

@@ -72,8 +72,7 @@ impl Timer {
         })
     }
 
-    /// Returns at `due` or shortly after, never before. At once if `due` has
-    /// passed. Cancel safe.
+    /// Returns at `due` or shortly after, never before. Returns immediately if `due` has passed. This method is cancel safe.
     pub(crate) async fn sleep_until(&self, due: Instant) {
         if due <= Instant::now() {
             return;
@@ -176,7 +175,7 @@ mod tests {
                 assert!(start.elapsed() >= far);
             },
             async {
-                // Registered second and due first: the thread must re-arm.
+                // This sleep is registered second but is due first, so the timer thread must shorten its wait.
                 timer.sleep_until(start + near).await;
                 assert!(start.elapsed() >= near);
                 assert!(

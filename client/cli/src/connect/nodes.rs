@@ -205,8 +205,8 @@ impl ClusterInfo {
             .collect()
     }
 
-    /// Whether this is the same cluster as the one with this ID and these node incarnations. At least one incarnation must match. A
-    /// cluster that was rebuilt under an old ID has no match, because a node without its data takes a new incarnation.
+    /// Whether this cluster has the given ID, and at least one node with the given incarnation. The incarnations detect a cluster
+    /// that was rebuilt under an old ID, because every node that starts without its data takes a new incarnation.
     pub(crate) fn is(&self, id: &str, nodes: &BTreeMap<String, u32>) -> bool {
         let known = |status: &StatusReply| nodes.get(&status.node) == Some(&status.incarnation);
         self.id == id && self.statuses.iter().any(known)

@@ -50,7 +50,7 @@ pub(crate) struct ConnectionOptions {
     pub(crate) cluster: Option<String>,
     /// Directory that contains ca.crt and the user's certificate; see `hansa certs` [default: the directory of the
     /// context in use, or HANSA_CERTS if no context is in use]
-    // Filled in by `context::settle`, like `user`.
+    // `context::settle` fills in the defaults of this field and of `user`.
     #[arg(long, global = true, value_name = "DIR", help_heading = CONNECTION)]
     pub(crate) certs: Option<PathBuf>,
     /// Authenticate with this user's certificate from the --certs directory. Without this option, the first of these

@@ -107,7 +107,7 @@ pub(crate) struct Stopped {
     pub(crate) unit: &'static str,
     /// How many lines were applied.
     pub(crate) applied: u64,
-    /// The lines that were not applied. There are at most twice as many as the concurrency limit, plus one.
+    /// The lines that were not applied. Their number is at most twice the concurrency limit, plus one.
     pub(crate) failed: Vec<u64>,
     /// The lines that may have been applied, each with its value for `--request-id` if it has one. There are at most as many as the
     /// concurrency limit.

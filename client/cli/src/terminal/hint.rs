@@ -157,7 +157,7 @@ fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
     })
 }
 
-/// The commands that write and read the value type that `doing` names.
+/// The commands that write and read the value type named in the error context `doing`.
 fn fitting(doing: &str) -> Option<&'static str> {
     let (_, value_type) = doing.rsplit_once(OF_TYPE)?;
     Some(match value_type {

@@ -442,7 +442,7 @@ fn wish(receipt: &Receipt) -> String {
     }
 }
 
-/// A receipt as JSON. Fields are added, never changed.
+/// Converts a receipt to JSON. Later versions may add fields, but must not change existing fields.
 pub(crate) fn receipt(receipt: &Receipt) -> Json {
     json!(receipt)
 }

@@ -241,7 +241,8 @@ fn the_nodes_exit_when_the_demo_is_killed() {
     assert_gone(&running.directory);
 }
 
-/// From us-east, the nearest region is 90 ms away and the farthest is 150 ms away.
+/// Checks that a read with ranked preferences gets the best level that can be met. From us-east, the nearest region is 90 ms away
+/// and the farthest is 150 ms away.
 fn reads_get_the_best_level_that_holds(endpoint: &str) {
     let put = ["kv", "put", "profiles", "wished", "for"];
     done(&[&put[..], &["--level", "strong", "--endpoint", endpoint]].concat());
@@ -428,7 +429,7 @@ fn an_evicted_region_rejoins_with_a_new_store_and_keeps_its_writes() {
     wait("being there", &|| !away(&status()));
     assert_ne!(status()["nodes"][2]["incarnation"], before);
 
-    // The old store is kept, but none of it remains to be merged.
+    // The old store stays on disk, but all of its data has been merged.
     let data = running.directory.join("ap-northeast-1");
     let names = fs::read_dir(data)
         .unwrap()

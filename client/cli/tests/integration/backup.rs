@@ -134,7 +134,7 @@ fn a_backup_merges_into_a_cluster_with_a_different_topology() {
     // A second restore changes nothing.
     away.ok(&["backup", "restore", &backup]);
     assert_eq!(contents(&away), expected);
-    // New writes win over the backup, even the addition of an element that the backup has as removed.
+    // New writes win over the backup. This includes adding a set element that the backup records as removed.
     away.ok(&["kv", "put", "profiles", "ben", "Bonn"]);
     away.ok(&["kv", "add", "carts", "ada", "salt", "--level", "strong"]);
     away.ok(&["backup", "restore", &backup, "profiles", "carts"]);
@@ -228,7 +228,7 @@ fn an_interrupted_backup_resumes_and_is_never_mixed_with_another() {
 }
 
 #[test]
-fn a_restore_that_was_interrupted_is_repeated() {
+fn an_interrupted_restore_completes_when_it_is_run_again() {
     let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
     fill(&home);
     let (_folder, backup) = place();
@@ -305,7 +305,7 @@ fn recover_saves_the_surviving_data_for_a_new_cluster() {
     );
     away.until(&["repair", "verify"], 0);
     let mut before = contents(&away);
-    // A majority acknowledges these writes, but the surviving region may only have accepted them.
+    // A majority acknowledges these writes, but the surviving region may have accepted them without learning that they were chosen.
     let other = away.endpoints[2].clone();
     for key in 0..50 {
         let put = ["kv", "put", "profiles", &key.to_string(), "kept"];
@@ -356,7 +356,7 @@ fn recover_saves_the_surviving_data_for_a_new_cluster() {
 }
 
 #[test]
-fn all_nodes_compare_their_rows() {
+fn repair_compares_the_rows_of_all_nodes() {
     let away = Cluster::start(AWAY);
     fill(&away);
     // Rows differ while replication is in progress.

@@ -98,7 +98,7 @@ fn only_clients_with_a_cluster_certificate_are_served() {
         let mut command = cluster.command(arguments);
         command.env_remove("HANSA_CERTS").output().unwrap()
     };
-    // The node does not reveal its state either, which `status` reports as no response.
+    // The node also rejects status requests, and `status` then exits as if the node had not responded.
     for (arguments, ends) in [(&["kv", "get", "locks", "ada"][..], 3), (&["status"], 5)] {
         let refused = plain(arguments);
         assert_eq!(code(&refused), ends, "{arguments:?}: {}", err(&refused));
@@ -116,7 +116,7 @@ fn only_clients_with_a_cluster_certificate_are_served() {
 }
 
 #[test]
-fn sdk_takes_a_new_certificate_when_its_old_key_is_denied() {
+fn sdk_reloads_its_certificate_when_its_old_key_is_denied() {
     let (place, dir) = made();
     let cluster = Cluster::start_with(SHAPE, |it| it.certs = Some(dir.clone()));
     certs(&["user", text(&dir), "shop"]);
@@ -231,7 +231,8 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node, which listens for `takes` before it starts responding. Waits until all nodes serve.
+    /// Restarts a node, and simulates a slow startup: the node listens but does not respond for the duration `takes`. Then waits
+    /// until all nodes serve.
     fn restart(&mut self, number: usize, takes: Duration) {
         self.stop(number..=number);
         let settings = self.settings[number].clone();
@@ -319,11 +320,11 @@ fn a_running_cluster_switches_to_tls_and_back_without_a_failed_call() {
     let mut cluster = Cluster::start_with(SHAPE, |it| it.engine = Engine::Fjall);
     let trouble = |cluster: &Cluster| statuses(cluster)[0]["certs_trouble"].to_string();
 
-    // The load's first eventual read may go to another node than its first write.
+    // Write the key to two regions first, because the background client may read from a node other than the node that it wrote to.
     cluster.ok(&["kv", "put", "locks", "key", "value", "--ack-regions", "2"]);
     let plain = Load::on(&cluster, None);
     cluster.roll(|it| (it.certs, it.plain) = (Some(dir.clone()), Plain::Accept));
-    // The load is connected to the node that it used last, and may be reconnecting right now.
+    // Poll all nodes, because the background client is connected only to the node that it used last, and may be reconnecting.
     let tells = |node: &Json| {
         let told = node["certs_trouble"].to_string();
         told.contains("client connections and 0 peer connections have not presented a certificate")
@@ -347,7 +348,7 @@ fn a_running_cluster_switches_to_tls_and_back_without_a_failed_call() {
 }
 
 #[test]
-fn a_node_that_is_slow_to_start_is_not_taken_for_one_without_certificates() {
+fn a_node_that_starts_slowly_is_not_reported_as_lacking_a_certificate() {
     let (_place, dir) = made();
     let mut cluster = Cluster::start_with(SHAPE, |it| {
         (it.engine, it.certs, it.plain) = (Engine::Fjall, Some(dir.clone()), Plain::Accept);

@@ -204,7 +204,7 @@ fn whitespace_and_empty_variables_are_ignored() {
 }
 
 #[test]
-fn show_says_where_each_value_comes_from() {
+fn config_show_reports_the_source_of_each_value() {
     let folder = tempfile::tempdir().unwrap();
     hansa(folder.path(), &["config", "init"]);
     let arguments = [
@@ -286,7 +286,7 @@ fn options_are_listed_and_accepted_only_where_they_apply() {
     ];
     let none: &[&str] = &[];
     for (command, has) in [
-        // The region that a node joins.
+        // For `serve`, `--region` is not a connection option. It names the region that the node joins.
         ("serve", &["--region"][..]),
         ("demo", none),
         ("completions", none),

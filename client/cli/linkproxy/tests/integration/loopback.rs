@@ -1,8 +1,7 @@
 //! The link over real sockets on loopback, through the public API only.
 //!
-//! Lower bounds of times are exact, upper bounds are generous: the machine may
-//! be busy. Everything that should happen is awaited; a hang is a failure after
-//! [`PATIENCE`].
+//! The tests check lower time bounds exactly, but allow generous upper bounds because the machine may be busy. A test waits for
+//! each expected event, and fails if the event does not occur within [`PATIENCE`].
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -152,8 +151,7 @@ async fn delays_are_precise() {
         "late by: least {:?}, median {:?}, most {:?}",
         late[0], late[20], late[39]
     );
-    // The lower quartile, because others may keep the machine busy. The runtime's
-    // own timer is 1.2 ms late.
+    // Check the lower quartile, because other processes may keep the machine busy. For comparison, the runtime's timer is 1.2 ms late.
     assert!(late[10] < Duration::from_millis(1), "{late:?}");
 }
 
@@ -177,7 +175,7 @@ async fn a_new_delay_applies_to_open_connections() {
 }
 
 #[tokio::test]
-async fn jitter_keeps_the_order() {
+async fn jitter_does_not_reorder_bytes() {
     let jittery = DirectionSettings {
         delay: Duration::from_millis(2),
         jitter: Duration::from_millis(8),
@@ -216,7 +214,7 @@ async fn a_delay_does_not_cost_throughput() {
     let took = start.elapsed();
     println!("8 MiB through 50 ms in {took:?}");
     assert!(read == expected, "bytes differ");
-    // One read at a time would need 512 delays, 25 s.
+    // If the link carried only one read at a time, the transfer would take 512 delays, or 25 s.
     assert!(took < Duration::from_secs(10), "{took:?}");
     drop(soon(sender).await.unwrap());
     let forward = bench.link.counters().forward;
@@ -227,7 +225,7 @@ async fn a_delay_does_not_cost_throughput() {
 }
 
 #[tokio::test]
-async fn a_one_way_black_hole_holds_and_delivers_after_the_heal() {
+async fn a_one_way_black_hole_holds_bytes_until_it_is_healed() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
     bench.link.set(Direction::Forward, BLACKHOLE);
@@ -259,7 +257,7 @@ async fn a_black_hole_applies_backpressure_and_loses_nothing() {
     bench.link.set(Direction::Forward, BLACKHOLE);
     let chunk = [7; 64 << 10];
     let mut sent = 0;
-    // Ends when the kernel's buffers and the link's are full.
+    // The loop ends when the buffers of the kernel and the link are full.
     while let Ok(written) = timeout(Duration::from_millis(300), client.write(&chunk)).await {
         sent += written.unwrap() as u64;
         assert!(sent < 256 << 20, "no backpressure");
@@ -313,7 +311,7 @@ async fn reset_ends_connections_and_refuses_new_ones_until_it_is_lifted() {
 }
 
 #[tokio::test]
-async fn each_reset_lifted_at_once_still_ends_connections() {
+async fn a_reset_ends_connections_even_if_it_is_lifted_immediately() {
     let bench = Bench::start(LinkSettings::default()).await;
     for _ in 0..2 {
         let (mut client, mut target) = bench.pair().await;
@@ -334,7 +332,7 @@ fn limited(bytes: u64) -> DirectionSettings {
 }
 
 #[tokio::test]
-async fn a_bandwidth_is_exact_and_shared_by_the_connections_of_its_direction() {
+async fn a_bandwidth_limit_is_exact_and_shared_by_all_connections_in_one_direction() {
     const RATE: u64 = 200_000;
     const SIZE: usize = 100_000;
     let bench = Bench::start(LinkSettings {
@@ -369,7 +367,7 @@ async fn a_slow_link_delivers_steadily_and_speeds_up_when_the_limit_is_lifted() 
     bench.link.set(Direction::Forward, limited(100));
     client.write_all(&[7; SIZE]).await.unwrap();
     let mut read = vec![0; SIZE];
-    // All of it would take 400 s.
+    // At this limit, delivering all the bytes would take 400 s.
     soon(target.read_exact(&mut read[..20])).await.unwrap();
     let out = bench.link.counters().forward.bytes_out;
     assert!((20..SIZE as u64 / 2).contains(&out), "{out}");
@@ -547,7 +545,7 @@ async fn a_reset_reaches_the_other_end_except_through_a_black_hole() {
 }
 
 #[tokio::test]
-async fn without_a_target_connections_close_at_once_and_work_when_it_is_up() {
+async fn connections_are_closed_immediately_until_the_target_is_up() {
     let reserved = TcpListener::bind(local()).await.unwrap();
     let address = reserved.local_addr().unwrap();
     drop(reserved);
@@ -594,7 +592,7 @@ async fn many_connections_do_not_wait_for_each_other() {
         });
     }
     soon(clients.join_all()).await;
-    // One after the other they would need 200 round trips of 80 ms, 16 s.
+    // If the connections ran sequentially, they would need 200 round trips of 80 ms, or 16 s.
     assert!(
         start.elapsed() < Duration::from_secs(8),
         "{:?}",

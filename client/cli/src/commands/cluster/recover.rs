@@ -71,7 +71,7 @@ struct Loss {
 struct UnreachableNode {
     node: String,
     region: String,
-    /// The survivors have all the data that this node had this many milliseconds ago.
+    /// The survivors' staleness relative to this node, in milliseconds. They may lack the node's more recent writes.
     heard_ms: Option<u64>,
 }
 
@@ -266,8 +266,8 @@ fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
     }
 }
 
-/// Waits until the survivors have caught up with each other. Otherwise the backup could contain an older proposal in addition to
-/// the value that one survivor knows to be chosen.
+/// Waits until the survivors have caught up with each other. Otherwise the backup could contain both a chosen value from one
+/// survivor and an older proposal from another.
 async fn wait_until_equal(nodes: &ReachableNodes) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
@@ -328,7 +328,8 @@ fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Topology
     }
 }
 
-/// Adapts a keyspace to the surviving regions. `whole` is the keyspace that it is a part of, or else the keyspace itself.
+/// Adapts a keyspace to the surviving regions. If `keyspace` is a part of another keyspace, `whole` is that parent. Otherwise
+/// `whole` is `keyspace` itself.
 fn next_keyspace(
     keyspace: &KeyspaceInfo,
     whole: &KeyspaceInfo,

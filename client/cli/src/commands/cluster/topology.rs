@@ -167,7 +167,8 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
-            // Nodes of version 0.1.0 report a keyspace's regions in sorted order, and would reject a file that lists them in that order.
+            // Check that the reported topology matches its digest. Nodes of version 0.1.0 sort a keyspace's regions in their reply,
+            // and would reject a file that is built from that reply.
             let names = its.described.names();
             if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);

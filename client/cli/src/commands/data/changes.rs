@@ -23,7 +23,7 @@ use crate::terminal::text::Encoding;
 /// The maximum number of bytes to read from a cursor file. Every valid cursor is shorter.
 const FILE_BYTES_MAX: u64 = 32 << 10;
 
-/// When a change is told.
+/// The consistency level of a change stream, which determines when a change is delivered.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ChangeLevel {
     /// Deliver a change as soon as it is visible in the region that serves the stream
@@ -179,7 +179,7 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
     while let Some(page) = stream.next().await {
         let page = match page {
             Ok(page) => page,
-            // Retry only after a first reply. Before that, the user may have named the wrong cluster.
+            // Retry only after the first reply. An earlier error may mean that the user has named the wrong cluster.
             Err(error) if told.is_some() && Changes::goes_on_after(&error) => {
                 if std::mem::replace(&mut trouble, error.reason().to_owned()) != trouble {
                     output.failure(&error.into());
@@ -296,7 +296,8 @@ fn print(output: Output, encoding: Encoding, page: &ChangePage) -> Result<(), Fa
     bytes(text.as_bytes())
 }
 
-/// Formats a change as columns: kind, key, sort key, field and element, value, and region. Appends `replaced` if it is not current.
+/// Formats a change as columns: kind, key, sort key, field and element, value, and region. Appends `replaced` if the change is no
+/// longer the row's current version.
 fn line(encoding: Encoding, change: &Change) -> String {
     let field = change.field.as_ref().map(Field::parts);
     let field = field.map(|(kind, name)| format!("{kind} {}", encoding.show(name)));

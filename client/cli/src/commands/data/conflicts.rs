@@ -192,7 +192,7 @@ impl CollectedConflicts {
     }
 }
 
-/// Adds what one node found to what is known. With a `key`, adds only the conflicts of that partition key.
+/// Adds one node's conflicts to `known`. With a `key`, adds only the conflicts of that partition key.
 ///
 /// Nodes cannot filter by key, so every page is read, including the pages that follow a page without a match.
 async fn pages<F>(

@@ -50,7 +50,7 @@ pub(crate) struct KvContext<'a> {
     pub(crate) encoding: Encoding,
     pub(crate) client: Client,
     pub(crate) stored: Option<StoredSession>,
-    /// The write of an earlier command that this one repeats.
+    /// The earlier write that this command retries, from `--request-id`.
     repeats: Option<Unfinished>,
     /// The trace context for the calls. It comes from the environment, so that a traced script can pass it on.
     trace: Option<String>,

@@ -109,7 +109,8 @@ pub(crate) fn check_certs(settings: &Settings) -> Result<(), Failure> {
     verified.map_err(wrong)
 }
 
-/// Checks that the key provider responds, and that subjects' keys would survive the loss of a disk. Backups do not contain them.
+/// Checks that the key provider responds. Also checks that the encryption keys of data subjects would survive the loss of a disk,
+/// because backups do not contain those keys.
 fn check_keys(settings: &Settings) -> Result<(), Failure> {
     let keys = settings
         .topology

@@ -197,7 +197,8 @@ impl Joiner {
         nodes.find(|(_, it)| it.name == self.node.name)
     }
 
-    /// Announces this node to all other nodes periodically, until it has a configuration. An operator may ask any of them to add it.
+    /// Announces this node to all other nodes periodically, until it has received the cluster's configuration. All nodes must know
+    /// of this node, because an operator may send the topology change to any of them.
     pub(crate) async fn keep_announcing(self, settings: Settings) {
         let others = settings
             .topology

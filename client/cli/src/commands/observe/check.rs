@@ -14,7 +14,7 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Format, Output};
 use crate::terminal::parse::ttl;
 
-/// What a monitoring system reads.
+/// The output format, which depends on the monitoring system.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CheckFormat {
     /// A status line with performance data, for Nagios, Icinga and compatible systems
@@ -186,7 +186,8 @@ mod tests {
 
     use super::*;
 
-    /// The health of three regions according to node `a`, which reaches the node `d` or not. It never reaches `b | c`.
+    /// The health of three regions as node `a` reports it. `reaches_d` says whether `a` reaches node `d`. The third node, which is
+    /// named `b | c`, is always unreachable.
     fn health(reaches_d: bool) -> Health {
         let peer = |name: &str, reachable| PeerStatus {
             node: name.to_owned(),

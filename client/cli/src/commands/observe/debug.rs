@@ -102,7 +102,7 @@ fn describe(
     }))
 }
 
-/// Removes the rows that differed from a repair report, because they contain user keys.
+/// Returns a repair report without its lists of differing rows, because those lists contain user keys.
 fn shown(mut repair: Json) -> Json {
     let pairs = repair["pairs"].as_array_mut().into_iter().flatten();
     for pair in pairs.filter_map(Json::as_object_mut) {

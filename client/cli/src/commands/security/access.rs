@@ -91,7 +91,7 @@ fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-/// Returns the newest rules and the node that supplied them. That node reaches a majority.
+/// Returns the newest rules and the node that supplied them. The reply shows that this node can reach a majority.
 async fn newest(nodes: &ReachableNodes) -> Result<(Rules, Admin), Failure> {
     let mut failover = nodes.failover("")?;
     let reply = failover
@@ -150,7 +150,8 @@ impl ClusterRules {
         next.map_err(|error| Failure::local(error.to_string()))
     }
 
-    /// Finds the nodes that let this user read the rules before a change. If there are no rules yet, the nodes also confirm this.
+    /// Reads the rules from every node before a change, to learn which nodes allow this user to read them. If there are no rules
+    /// yet, each node also confirms that none exist.
     async fn before(&self) -> RepliesByNode<()> {
         self.ask_all(self.rules.version == 0).await
     }
@@ -164,7 +165,7 @@ impl ClusterRules {
     async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
         let mut answers = self.ask_all(true).await;
         for (node, answer) in &mut answers {
-            // If a node now denies a request that it allowed before, it has the new rules, in which this user gave up the permission.
+            // A node that allowed this request before and now denies it must have the new rules, which remove this user's permission.
             let is_denied = answer
                 .as_ref()
                 .is_err_and(|it| it.kind() == ErrorKind::Denied);

@@ -83,7 +83,7 @@ pub(crate) async fn run(args: &EraseArgs) -> Result<Code, Failure> {
             .all(|node| !pending.contains_key(&node.name))
     });
     let confirmed: Vec<&String> = confirmed.map(|it| &it.name).collect();
-    // A node may cache the key until then, and no node reports when its cached copy expires.
+    // Wait until all cached copies of the key have expired. Nodes do not report this, so sleep for the time given in the reply.
     tokio::time::sleep(Duration::from_millis(destroyed.wait_ms.into())).await;
     let (mut rows, mut regions) = (0, BTreeSet::new());
     for keyspace in &destroyed.keyspaces {

@@ -319,7 +319,7 @@ fn a_rate_limited_user_gets_a_retry_delay_that_the_sdk_honors() {
 }
 
 #[test]
-fn the_first_rules_need_every_node_and_lock_nobody_out() {
+fn the_first_access_rules_are_rejected_if_a_node_is_down_or_no_administrator_would_remain() {
     let mut bank = Bank::plain("open");
     bank.write("access.toml", RULES);
     bank.ends("access apply access.toml --yes", 3, "there is no root");
@@ -393,7 +393,7 @@ fn ca_replacement_takes_three_steps_and_adjacent_steps_trust_each_other() {
             fs::copy(bank.path("certs").join(file), before.join(file)).unwrap();
         }
         bank.ends("certs renew --ca certs", 0, &format!("step {step} of 3"));
-        // A node that missed both bundles would reject the files of the last step.
+        // Wait until the other nodes have reloaded their certificates. A node that missed steps 1 and 2 would reject the files of step 3.
         for log in ["fr.log", "us.log"] {
             wait_until(|| {
                 let text = bank.read(log);

@@ -39,7 +39,7 @@ fn startup_waits_for_an_unavailable_key_provider() {
 }
 
 #[test]
-fn a_wrong_key_is_rejected_cleanly_and_a_lost_key_requires_a_refill() {
+fn a_wrong_key_leaves_the_store_unchanged_and_a_node_that_lost_its_key_recovers_from_peers() {
     let mut bank = Bank::plain("bank");
     bank.ok(&format!("kv put profiles ada {CANARY} --level strong @de"));
     fs::rename(bank.path("de.key"), bank.path("kept.key")).unwrap();

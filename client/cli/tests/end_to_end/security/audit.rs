@@ -28,7 +28,7 @@ fn audit_log_records_user_actions_and_reveals_tampering() {
             "{told}: {all}"
         );
     }
-    // A peer learns the end of this node's log when they connect, and records it at shutdown at the latest.
+    // When two nodes connect, each learns where the other's audit log ends. It records that position no later than at shutdown.
     bank.start(DE);
     bank.ok("audit read @de");
     bank.stop(FR);

@@ -103,7 +103,7 @@ impl Bank {
         bank
     }
 
-    /// Records the bytes of each connection until it pauses, and never replies.
+    /// Acts as a trace collector that never replies. Records the bytes of each connection until the sender pauses for a second.
     fn collect(&self, port: u16) {
         let (listener, kept) = (
             TcpListener::bind((&*self.host, port)).unwrap(),

@@ -1,4 +1,4 @@
-//! Certificates that cannot work, and certificates and certificate authorities (CAs) that expire.
+//! Invalid certificates, and the expiry of certificates and certificate authorities (CAs).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -102,7 +102,7 @@ fn node_rejects_certificates_that_cannot_work() {
 }
 
 #[test]
-fn certificates_expire_with_their_authority_and_regain_their_lifetime() {
+fn certificates_expire_with_their_ca_and_get_their_full_lifetime_from_a_new_ca() {
     let mut bank = planned();
     let ends_at = now() + 10 * DAY;
     set_authority_expiry(&bank, ends_at);
@@ -140,7 +140,7 @@ fn expired_authority_is_replaced_without_a_restart() {
 }
 
 #[test]
-fn expired_user_certificate_is_named_instead_of_an_unreachable_cluster() {
+fn an_expired_user_certificate_is_reported_as_expired_and_not_as_an_unreachable_cluster() {
     let bank = planned();
     issue_expired(&bank, "late", Kind::User, "late");
     let expected = "late.crt: the certificate expired on";

@@ -62,7 +62,7 @@ fn an_erased_subject_stays_unreadable_after_any_restore() {
     // A subject that is written again gets a new key.
     bank.ok("kv put patients ada Bonn --level strong @fr");
     bank.ends("kv get patients ada --level strong @de", 0, "Bonn");
-    // The restored registers of the erased subject are stored, but a range neither lists nor counts them.
+    // The restored registers of the erased subject are stored, but a range query neither lists nor counts them.
     bank.until("kv scan accounts --partition-keys @de", 0, "eve");
     assert!(
         !bank

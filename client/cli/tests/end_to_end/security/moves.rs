@@ -216,7 +216,8 @@ fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
 fn a_waiting_apply_reports_that_its_change_was_rolled_back() {
     let bank = Bank::plain("operators");
     bank.until("topology apply topology.toml", 0, "nothing to change");
-    // After exit code 0, an operator would stop the old node permanently. The new node is not started, so the rebalancing waits.
+    // The waiting command must not exit with code 0, because an operator would then stop the old node permanently. The new node is
+    // never started, so the rebalancing cannot finish.
     with_node(&bank, &bank.read("topology.toml"), "us", "us-2", 5);
     thread::scope(|scope| {
         let replace = "topology apply next.toml --set nodes.us=none --wait 1m";
@@ -295,7 +296,7 @@ fn the_suggested_fix_for_a_damaged_configuration_copy_works() {
 }
 
 #[test]
-fn readers_advance_in_a_region_that_has_gained_a_node() {
+fn change_streams_advance_in_a_region_that_has_gained_a_node() {
     let mut bank = Bank::planned("readers", "off");
     // With 16 shards, each node of `us` holds only a part of the keyspace and must gather the rest.
     let topology = bank.read("topology.toml").replace(
@@ -323,7 +324,8 @@ fn readers_advance_in_a_region_that_has_gained_a_node() {
 #[test]
 fn no_keyspace_may_depend_on_an_evicted_region() {
     let mut bank = Bank::plain("evicted");
-    // Send this to `de`. If `us` decided the first version just before it is killed, the others might not learn of it until `us` returns.
+    // Send the change to `de`. If `us` committed the first configuration version just before it is killed, the other nodes might
+    // not learn of that version until `us` returns.
     bank.until(
         "topology apply --set keyspaces.home.type=set --set keyspaces.home.regions=us @de",
         0,

@@ -69,7 +69,7 @@ fn apply(bank: &Bank, what: &str) {
 }
 
 #[test]
-fn a_keyspace_that_is_added_online_survives_old_files_and_empty_disks() {
+fn a_keyspace_added_online_survives_restarts_with_old_topology_files_or_empty_disks() {
     let mut bank = Bank::secured();
     bank.ok("kv put profiles ada before --level strong");
     bank.stop(US);
@@ -208,7 +208,7 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
         2,
         "already exists with other settings",
     );
-    // As an assignment of `topology apply`, this name would reset a field of `stock`.
+    // `keyspace drop` must treat this as a keyspace name. Passed to `topology apply --set`, it would reset a field of `stock`.
     let missing = bank.json("keyspace drop", "keyspace drop stock.default_level --purge");
     assert_eq!(missing["changes"], serde_json::json!([]));
     bank.ok("keyspace drop stock");

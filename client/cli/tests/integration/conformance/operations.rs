@@ -18,7 +18,7 @@ use super::values::{Arguments, from_bytes};
 pub(super) enum Target {
     Client(Client),
     Session(Session),
-    /// A stream and its last page, whose changes are those that no step has taken.
+    /// A stream and its last page. The page holds only the changes that no step has consumed yet.
     Stream(Rc<Mutex<(Changes, ChangePage)>>),
     /// A worker and the deliveries of its last pull.
     Worker(Rc<Mutex<(Consumer, Vec<Delivery>)>>),

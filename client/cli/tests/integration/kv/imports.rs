@@ -31,7 +31,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn json_is_imported_however_it_was_written() {
+fn import_accepts_json_in_any_formatting() {
     let lines = EXPORTED.join("\n");
     let wanted = imported(lines.as_bytes(), &[]);
     assert_eq!(wanted.lines().count(), 2, "{wanted}");

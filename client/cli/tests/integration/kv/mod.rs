@@ -99,7 +99,7 @@ fn json(text: &str) -> Json {
 }
 
 #[test]
-fn writes_and_reads_of_every_type() {
+fn kv_commands_write_and_read_every_type() {
     let world = World::new();
     assert_eq!(
         code(&world.run(&["kv", "put", "profiles", "alice", "Visby"])),
@@ -137,7 +137,7 @@ fn writes_and_reads_of_every_type() {
 }
 
 #[test]
-fn several_rows_change_together() {
+fn atomic_writes_several_rows_together() {
     let world = World::new();
     let first = world.run(&[
         "kv", "atomic", "profiles", "anna", "--put", "cash", "90", "--put", "debt", "-10",
@@ -252,7 +252,7 @@ fn compare_and_set_reports_a_failed_condition_in_its_exit_code() {
 }
 
 #[test]
-fn json_has_the_fence_and_the_value_that_failed_a_condition() {
+fn json_output_includes_the_fencing_number_and_the_value_that_failed_a_condition() {
     let world = World::new();
     let cas = [
         "kv",
@@ -280,7 +280,7 @@ fn json_has_the_fence_and_the_value_that_failed_a_condition() {
 }
 
 #[test]
-fn standard_input_is_one_of_the_values_of_a_compare_and_set() {
+fn compare_and_set_reads_at_most_one_value_from_standard_input() {
     let world = World::new();
     world.run(&["kv", "put", "profiles", "k", "1"]);
     let both = world.fed(
@@ -345,7 +345,7 @@ fn nobody(command: &mut Command) -> Output {
 }
 
 #[test]
-fn the_next_step_works_as_it_is_printed() {
+fn the_command_suggested_after_an_error_works_as_printed() {
     let program = env!("CARGO_BIN_EXE_hansa");
     let folder = tempfile::tempdir().unwrap();
     let says = |output: &Output, words: &str| {
@@ -663,7 +663,7 @@ fn import_orders_writes_to_one_row_and_runs_other_rows_concurrently() {
 #[test]
 fn a_rejected_import_line_does_not_hide_an_unknown_outcome() {
     let world = World::new();
-    // Whichever line gets which fault, both writes are in flight when the second is rejected.
+    // The first write gets no reply and the second is rejected. Either line may be sent first, but both are in flight at the rejection.
     world.cluster.nodes[1].fault(Fault::Silence);
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let increment = |key: &str| line("stock", key, "\"op\":\"incr\",\"amount\":1");
@@ -851,7 +851,7 @@ fn an_address_that_is_not_a_node_is_reported_with_a_hint() {
 }
 
 #[test]
-fn the_next_step_names_the_option_at_fault() {
+fn an_error_hint_names_the_option_that_caused_the_error() {
     let world = World::new();
     for (arguments, option) in [
         (&["--endpoint", "ftp://x"][..], "correct --endpoint"),

@@ -26,7 +26,7 @@ pub(crate) struct Shape {
     /// The number of regions. Each has one node.
     pub(crate) regions: usize,
     pub(crate) shards: u16,
-    /// The name, type and mixing setting of each keyspace.
+    /// The name, value type and `mixing` setting of each keyspace.
     pub(crate) keyspaces: &'static [(&'static str, &'static str, &'static str)],
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Running {
 
 /// Nodes that run in this process until it is dropped.
 pub(crate) struct Cluster {
-    /// One for each region.
+    /// The client address of each node.
     pub(crate) endpoints: Vec<String>,
     /// The certificate directory that commands use.
     pub(crate) certs: Option<PathBuf>,

@@ -95,7 +95,7 @@ fn dropping_the_futures_of_a_cache_leaves_it_and_its_client_usable() {
     cluster.runtime.block_on(async {
         let cache = client.cache("locks").await.unwrap();
         for round in 0..100_u64 {
-            // Zero drops a future after its first poll.
+            // A timeout of zero drops the future after its first poll.
             let patience = Duration::from_micros(round % 10 * 300);
             let key = format!("absent {round}");
             let _ = timeout(patience, client.cache("locks")).await;

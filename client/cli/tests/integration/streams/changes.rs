@@ -228,7 +228,8 @@ fn a_cursor_older_than_the_history_gets_recovery_advice() {
             file.to_str().unwrap(),
         ])
     };
-    // Use a different level. Otherwise the node would keep the later changes in memory while they are being polled, and serve them.
+    // Get the cursor at a different level than the polls use. Otherwise the node would keep the later changes in memory for the
+    // polls, and the cursor would never become too old.
     let begin = "changes orders --no-follow --level stable --cursor-file";
     run(&cluster, &format!("{begin} {}", first.display()));
     run(&cluster, "kv put orders ada Lyon --ack-regions 2");
@@ -255,7 +256,7 @@ fn a_cursor_older_than_the_history_gets_recovery_advice() {
 }
 
 #[test]
-fn slices_partition_the_rows_and_streams_find_a_remote_keyspace() {
+fn slices_partition_the_changes_of_a_keyspace_in_another_region() {
     let cluster = Cluster::start(SHAPE);
     let client = cluster.client(0);
     for number in 0..40 {

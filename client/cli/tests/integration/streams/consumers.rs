@@ -199,7 +199,8 @@ fn a_consumer_starts_from_rows_rewinds_and_redelivers_unacknowledged_changes() {
 #[test]
 fn a_consumer_older_than_the_history_gets_recovery_advice() {
     let cluster = Cluster::start_with(SHAPE, |it| it.history = Duration::from_secs(1));
-    // Start from a time. With a cursor for now, the node would keep the later changes in memory for a while, and serve them.
+    // Start from a past time. If the consumer started from the current position, the node would keep the later changes in memory
+    // for a while, and could still serve them.
     run(&cluster, "consumer create mails orders --from 1");
     run(&cluster, "kv put orders ada Lyon --ack-regions 2");
     for endpoint in &cluster.endpoints {
@@ -277,7 +278,8 @@ fn consumer_errors_are_specific_and_output_matches_the_schema() {
     });
 }
 
-/// A node that takes over during the initial row scan resumes at a saved position. The previous node may already have delivered the row.
+/// If a node takes over a consumer during the initial row scan, it resumes at a saved position. The previous node may already have
+/// delivered rows beyond that position, so their deletions must be delivered too.
 #[test]
 fn a_consumer_receives_the_deletion_of_a_row_that_it_has_not_scanned_yet() {
     let cluster = Cluster::start(ALONE);
@@ -290,7 +292,7 @@ fn a_consumer_receives_the_deletion_of_a_row_that_it_has_not_scanned_yet() {
 }
 
 #[test]
-fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order() {
+fn consumer_retries_a_failing_change_in_key_order_after_the_change_history_has_expired() {
     let cluster = Cluster::start_with(ALONE, |it| {
         it.history = Duration::from_secs(2);
         let protection = it.protections.entry("orders".to_owned()).or_default();
@@ -299,7 +301,7 @@ fn consumer_outlives_the_history_of_a_failing_change_and_keeps_its_key_in_order(
     run(&cluster, "consumer create mails orders --slices 1");
     let client = cluster.client(0);
     let (mut worker, begun) = (client.consumer("orders", "mails"), Instant::now());
-    // Larger than one row of a snapshot.
+    // The value is large enough that storing it as a parked change takes several rows.
     let large = "x".repeat(600_000);
     cluster.runtime.block_on(async {
         while saved(&client).await.0 == 0 {
@@ -355,7 +357,8 @@ async fn maybe<T>(random: &mut StdRng, future: impl Future<Output = T>) -> Optio
     }
 }
 
-/// Each change has one try and ten minutes to be acknowledged, so a lost reply or acknowledgment would stop its key.
+/// Each change gets one delivery attempt and ten minutes to be acknowledged. A lost reply or acknowledgment would therefore block
+/// all later changes of its key.
 #[test]
 fn consumer_calls_can_be_dropped_at_random_points() {
     const KEYS: usize = 5;

@@ -1,4 +1,4 @@
-//! Requests on the Pipes and peer links of a node that shuts down.
+//! Requests that are in flight on client streams (`Pipe`) and peer connections when a node shuts down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,7 @@ fn a_graceful_stop_neither_fails_nor_loses_direct_or_forwarded_writes() {
     let (forwarding, begun) = (cluster.client(0), Instant::now());
     let stopped = cluster.runtime.block_on(async {
         loop {
-            // This succeeds once the first node has reached a holder, and both holders vote.
+            // This read succeeds once the first node has reached a replica, and both replicas vote.
             let read = forwarding
                 .get("views", "ready")
                 .level(hansa_client::Consistency::Strong);
@@ -65,7 +65,7 @@ fn a_graceful_stop_neither_fails_nor_loses_direct_or_forwarded_writes() {
     done.store(true, Ordering::Relaxed);
     cluster.runtime.block_on(async {
         for (key, total) in writers.join_all().await {
-            // The stopped node has sent all of its writes to the other holder.
+            // The stopped node has sent all of its writes to the other replica.
             let read = || forwarding.get("views", key.clone());
             while read().await.unwrap().found.total().unwrap_or(0) != total {
                 assert!(begun.elapsed() < PATIENCE, "counter {key} is not {total}");

@@ -63,7 +63,7 @@ async fn await_nodes(
             said = why;
         }
         if !running.by_node.values().all(|it| lacking(it).is_some()) {
-            // Some nodes already know of the joining nodes. A node that does not know of them by this deadline is unreachable for them.
+            // Some nodes already know of the joining nodes. Wait only briefly for the rest, which the joining nodes may be unable to reach.
             until = until.min(Instant::now() + JOINING_KEPT_FOR);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -123,7 +123,7 @@ async fn ask(
 ) -> Result<ApplyTopologyReply, Failure> {
     let mut first = None;
     for node in nodes {
-        // A node tries for `APPLY_WITHIN`. With a shorter timeout, the outcome would be unknown.
+        // A node tries to apply the change for up to `APPLY_WITHIN`. With a shorter timeout, the outcome would be unknown.
         let node = node.waiting_at_least(APPLY_WITHIN + ROUND_TRIP_ALLOWANCE);
         match node.apply_topology(request.clone()).await {
             Err(error)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use hansa_node::limits::COPY_BYTES_PER_SECOND;
 use hansa_node::settings::{KeyspaceSettings, NodeSettings, TopologySpec};
 
-/// With fewer shards per node, random placement gives some nodes twice as many shards of a keyspace as others.
+/// The recommended minimum of shards per node. With fewer, random placement gives some nodes twice as many shards as others.
 const SHARDS_PER_NODE_MIN: usize = 8;
 
 fn nodes_in<'a>(topology: &'a TopologySpec, region: &str) -> &'a [NodeSettings] {

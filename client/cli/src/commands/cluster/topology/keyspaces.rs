@@ -16,7 +16,7 @@ use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::parse::ttl;
 
-/// How often a change is tried while other changes advance the epoch. A script may create several keyspaces at once.
+/// The maximum number of attempts if concurrent changes advance the epoch, as when a script creates several keyspaces at once.
 const ATTEMPTS_MAX: u32 = 20;
 
 /// The pause between attempts, in which a node that is behind can learn the newest epoch.
@@ -88,14 +88,14 @@ fn name(text: &str) -> Result<String, &'static str> {
 }
 
 fn assignment(text: &str) -> Result<String, &'static str> {
-    // With a dot in the field, the path would name another keyspace.
+    // Reject a dot in the field name, because `keyspaces.NAME.FIELD` would then refer to a different keyspace.
     match text.split_once('=') {
         Some((field, _)) if !field.contains('.') => Ok(text.to_owned()),
         _ => Err("expected a field of the keyspace and its value, such as residency=restricted"),
     }
 }
 
-/// The options of `topology apply` that a command stands for.
+/// The `topology apply` options that are equivalent to a `keyspace create` or `keyspace drop` command.
 #[derive(Default)]
 struct KeyspaceChange {
     set: Vec<String>,
@@ -182,7 +182,7 @@ impl DropKeyspaceArgs {
     fn change(&self, current: &NodeTopology) -> KeyspaceChange {
         let name = &self.name;
         let mut change = KeyspaceChange::default();
-        // If no keyspace is called `carts.ttl`, the same assignment would reset the time to live of `carts`.
+        // Check that the keyspace exists. Otherwise, dropping `carts.ttl` would reset the time to live of the keyspace `carts`.
         if current.has_keyspace(name) {
             change.set.push(format!("keyspaces.{name}=none"));
         }

@@ -93,7 +93,7 @@ pub(crate) async fn save_all(
     Ok((manifest, work.kept.load(Ordering::Relaxed)))
 }
 
-/// The keyspaces to back up, in the cluster's order. [`is_selected`] defines the meaning of the two lists.
+/// The keyspaces to back up, in the cluster's order. [`is_selected`] defines the meaning of `names` and `without`.
 pub(crate) fn wanted(
     cluster: &ClusterInfo,
     names: &[String],
@@ -120,8 +120,8 @@ pub(crate) fn wanted(
         .collect()
 }
 
-/// Fails if the command runs outside the regions of a restricted keyspace. The command would discover the keyspace's nodes, and
-/// those nodes treat a user without a region as local.
+/// Fails if the command runs outside the regions of a restricted keyspace. The nodes cannot enforce this: the command discovers and
+/// contacts them directly, and they treat a user without a region as local.
 fn at_home(cluster: &ClusterInfo, keyspace: &KeyspaceInfo) -> Result<Keyspace, Failure> {
     let (name, homes) = (&keyspace.name, &keyspace.regions);
     let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
@@ -236,7 +236,7 @@ fn check(
 /// Saves one shard, unless an earlier run did.
 async fn save(work: Arc<BackupJob>, at: usize, shard: Shard) -> Result<(), Failure> {
     let file = shard.file();
-    // Reads the whole file.
+    // Check whether an earlier run left an intact file. This reads the whole file, so it blocks.
     let kept = block_in_place(|| {
         Reader::open(&work.directory, &file, work.plan.id).and_then(Reader::note)
     });

@@ -14,7 +14,7 @@ use crate::terminal::exit::{Failure, RESTORE};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
-/// The number of shards in progress, which matches the number that a node serves at once. Each keeps one or two pages in memory.
+/// How many shards are processed concurrently. A node serves this many at once. Each shard keeps one or two pages in memory.
 const AT_ONCE: usize = 4;
 
 /// The progress of a backup or a restore.

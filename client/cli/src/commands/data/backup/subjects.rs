@@ -77,7 +77,7 @@ fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Copies the joined rows of all responding replicas of a shard.
+/// Reads a shard's keys from all responding replicas, merges them, and writes them to the target cluster.
 async fn copy(
     from: &ReachableNodes,
     taker: &mut FailoverRequest<'_>,

@@ -69,7 +69,7 @@ pub(crate) struct KeyArgs {
     pub(crate) field: Option<String>,
 }
 
-/// What a field holds, where the command alone does not say it.
+/// The type of a map field, for commands that apply to several types.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum FieldKind {
     /// A byte string
@@ -81,7 +81,7 @@ pub(crate) enum FieldKind {
     Flag,
 }
 
-/// What a flag is turned to.
+/// The new state of a flag.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Switch {
     /// Set the flag; if it is concurrently turned off, on wins

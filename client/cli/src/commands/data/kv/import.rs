@@ -52,7 +52,7 @@ use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
 use crate::terminal::progress::ProgressBar;
 
-/// A stored session reserves more request numbers after this many writes. This is well below the size of a reservation.
+/// The number of writes after which a stored session reserves more request numbers. It is well below the size of one reservation.
 const RESERVE_EVERY: u64 = 1 << 18;
 
 /// The number of writes that are parsed ahead.
@@ -71,7 +71,7 @@ struct Import<'a> {
     applied: u64,
     /// The number of lines whose values have expired since the export.
     expired: u64,
-    /// Present for plain records. In the export format, several writes to one row are intentional.
+    /// Detects duplicate keys in plain records. `None` for the export format, in which several writes to one row are intentional.
     overwrites: Option<Overwrites>,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,

@@ -123,7 +123,8 @@ pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> Stri
     }
 }
 
-/// Parses an integer from a JSON number or a string of digits; see [`whole`]. Accepts 5.0, which programs without integers write.
+/// Parses an integer from a JSON number or a string of digits; see [`whole`]. Also accepts 5.0, because some programs write every
+/// number as a float.
 fn number<T: FromStr>(name: &str, value: Option<Json>) -> Result<Option<T>, String> {
     let text = match value {
         None => return Ok(None),

@@ -37,8 +37,8 @@ pub(crate) struct RangeArgs {
 impl RangeArgs {
     /// Adds the options to a call.
     ///
-    /// The limit of a list only sets the page size, and the caller stops after enough rows. A list without other options therefore
-    /// also works on nodes that do not support ranges.
+    /// Except with `--count`, `--limit` only sets the page size, and the caller stops after enough rows. A listing with no other
+    /// options therefore also works on nodes that do not support range queries.
     pub(super) fn apply<R: Paged>(
         &self,
         encoding: Encoding,

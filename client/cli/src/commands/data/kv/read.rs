@@ -1,4 +1,4 @@
-//! `get` and `contains`.
+//! `hansa kv get` and `contains`: reads of a single row.
 
 use std::io::{self, Write as _};
 

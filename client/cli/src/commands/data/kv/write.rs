@@ -1,4 +1,4 @@
-//! `put`, `delete`, `cas`, `incr`, `add` and `remove`.
+//! `hansa kv put`, `delete`, `cas`, `incr`, `add` and `remove`: single writes.
 
 use std::time::Duration;
 

@@ -26,10 +26,10 @@ const ROWS: u32 = 20;
 /// How long it may take until every node knows that the strong writes are chosen.
 const SETTLE_WITHIN: Duration = Duration::from_secs(15);
 
-/// WAN round trips that a receipt must show.
+/// The number of cross-region round trips that each receipt is expected to report.
 const ROUND_TRIPS: u32 = 1;
 
-/// One kind of operation in one region.
+/// The measurements of one kind of operation in one region.
 struct Series {
     latency: Histogram<u64>,
     /// The number of receipts that show 0, 1, 2, and 3 or more round trips.

@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn every_row_is_written_by_one_line() {
-        // `resumed` depends on this. So does concurrent loading, which gives the lines no defined order.
+        // Resuming an interrupted load depends on this property. So does concurrent loading, which applies the lines in no defined order.
         let records = records().unwrap();
         let row = |it: &Record| {
             let element = match &it.change {

@@ -220,13 +220,13 @@ fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
     text
 }
 
-/// The table of a keyspace that has a replica on every node.
+/// The TOML table that defines a keyspace with a replica on every node.
 fn keyspace(shape: &Shape, name: &str, value_type: &str) -> String {
     let replicas = shape.nodes_per_region;
     format!("\n[[keyspaces]]\nname = \"{name}\"\ntype = \"{value_type}\"\nreplicas = {replicas}\n")
 }
 
-/// The cache of each node. All nodes share one machine, so the default would be too large.
+/// The cache size of each node. All nodes share one machine, so the default would be too large.
 const CACHE: &str = "16MiB";
 
 /// The settings of one node, which dials the nodes of other regions through its own links.

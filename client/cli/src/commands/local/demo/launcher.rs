@@ -19,7 +19,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(12);
 /// A running node.
 struct NodeProcess {
     child: Child,
-    /// Held open, never written: see [`super::lifeline`].
+    /// The pipe to the node's standard input. Closing it stops the node; see [`super::lifeline`].
     _lifeline: Option<ChildStdin>,
 }
 

@@ -43,7 +43,7 @@ fn pairs(shape: &Shape) -> impl Iterator<Item = (usize, usize)> {
     all.filter(|(from, to)| shape.region_of(*from) != shape.region_of(*to))
 }
 
-/// Every link, in the order of its ports.
+/// Plans all links, in ascending order of their listening ports.
 pub(crate) fn plan(shape: &Shape, ports: Ports) -> Vec<PlannedLink> {
     let planned = |(link, (from, to))| PlannedLink {
         from,

@@ -137,7 +137,7 @@ async fn look(shape: &Shape, nodes: &Nodes) -> ([Lag; REGIONS.len()], Vec<String
     (answers.map(|answers| Lag::of(&answers)), silent.collect())
 }
 
-/// Cuts and heals at the times of `--cut`.
+/// Cuts and heals regions at the times that `--cut` specifies.
 fn schedule(
     links: &Arc<Links>,
     cuts: &[ScheduledCut],
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_name_the_ports_only_where_they_are_shifted() {
+    fn hints_name_the_ports_only_if_they_differ_from_the_defaults() {
         let text = hints(
             &Shape::new(1, &[]),
             &nodes(BASE_DEFAULT, 3, 6),

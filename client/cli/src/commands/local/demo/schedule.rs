@@ -7,14 +7,14 @@ use anyhow::{Context as _, Result, bail};
 
 use super::shape::{REGIONS, region_index};
 
-/// One `--cut`: all links of a region are black holes for a while.
+/// One `--cut` option: a period in which the links of a region deliver nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ScheduledCut {
     /// The region's index.
     pub(crate) region: usize,
-    /// When it begins, counted from when the demo is ready.
+    /// The start of the cut, measured from the time when the demo became ready.
     pub(crate) from: Duration,
-    /// When it ends; after `from`.
+    /// The end of the cut, which is later than `from`.
     pub(crate) until: Duration,
 }
 

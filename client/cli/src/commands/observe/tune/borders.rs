@@ -14,14 +14,15 @@ use crate::terminal::exit::Failure;
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
-/// The notes that indicate contention: a strong request met a competing ballot, or was combined into another request's proposal.
+/// The metric label values that indicate contention: a strong request met a competing ballot, or was combined into another
+/// request's proposal.
 const CONTENDED: [&str; 2] = ["nacked", "combined"];
 
 /// The link from one region to another, as the first region's nodes measure it.
 struct RegionLink {
     to: String,
     round_trip: Option<Duration>,
-    /// This region has all the data that the other region had this long ago.
+    /// The staleness of this region relative to the other region.
     staleness: Option<Duration>,
     /// The bytes sent since the nodes started.
     sent: f64,

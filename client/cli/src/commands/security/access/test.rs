@@ -76,7 +76,7 @@ pub(super) fn run(
     )
 }
 
-/// Fails if the user has a region that the topology does not have. Any result for another region would be misleading.
+/// Fails if the user's region is not in the topology. Testing with a different region instead would give a misleading result.
 fn check_user_region(names: &Names, user: &str, region: Option<&String>) -> Result<(), Failure> {
     match region.filter(|it| names.region(it).is_none()) {
         Some(region) => Err(Failure::local(format!(

@@ -73,7 +73,7 @@ pub(crate) enum Quotes {
     None,
 }
 
-/// How the cells of a table are meant.
+/// The number format of a table's cells.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cells {
     /// Import every cell unchanged

@@ -116,7 +116,7 @@ impl CsvReader {
     fn cell(&self, row: &Row, column: usize) -> Result<String, String> {
         let (cell, columns) = (&row.cells[column], &self.columns);
         let is_listed = columns.converted.contains(&column);
-        // Converting a key or a set element could merge two different ones.
+        // Do not convert keys or set elements, because two different values could become equal.
         let is_identifier = column == columns.key
             || Some(column) == columns.sort
             || (columns.action == RowAction::Add(column) && !is_listed);
@@ -129,7 +129,7 @@ impl CsvReader {
                 )
             });
         }
-        // An amount is always a number: read as text, the 1.000 of `--cells comma` would be 1.
+        // Always convert the amount of an increment. Otherwise, with `--cells comma`, 1.000 would add 1 instead of 1000.
         let is_selected = columns.converted.is_empty()
             || is_listed
             || columns.action == RowAction::Increment(column);

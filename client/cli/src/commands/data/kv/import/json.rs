@@ -22,7 +22,7 @@ enum JsonLayout {
     Ended,
 }
 
-/// The text of an object, and its first line number if the record number does not already give it.
+/// The text of an object, and the line on which it starts. The line is `None` if the record number already identifies it.
 type Object = (Vec<u8>, Option<u64>);
 
 /// An iterator that converts JSON objects to writes.

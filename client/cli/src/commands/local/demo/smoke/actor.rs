@@ -21,11 +21,11 @@ use super::super::shape::REGIONS;
 use super::ledger::{Ledger, STRONG_UNIT, WriteOutcome, split};
 use crate::terminal::output;
 
-/// Keyspaces by type.
+/// The keyspace for registers.
 pub(crate) const REGISTERS: &str = "profiles";
-/// See [`REGISTERS`].
+/// The keyspace for counters.
 pub(crate) const COUNTERS: &str = "counters";
-/// See [`REGISTERS`].
+/// The keyspace for sets.
 pub(crate) const SETS: &str = "carts";
 
 /// The state that all actors of a run share.
@@ -35,7 +35,7 @@ pub(crate) struct SharedRunState {
     pub(crate) history: History,
     /// The acknowledged writes.
     pub(crate) ledger: Ledger,
-    /// Latencies.
+    /// The latency statistics.
     pub(crate) board: Board,
     /// One client per region. These clients do not fail over to other regions.
     pub(crate) clients: Vec<Client>,
@@ -476,7 +476,7 @@ fn written(it: &Written) -> RecordedReply {
     }
 }
 
-/// The history does not record versions for counters and sets.
+/// Converts the reply to a counter or set write. It omits the etag, because the history does not record versions for these types.
 fn counted(it: &Written) -> RecordedReply {
     RecordedReply {
         etag: None,

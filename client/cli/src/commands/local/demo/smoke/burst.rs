@@ -19,7 +19,7 @@ const REGION: usize = 0;
 /// Clients that write at the same time, each waiting for its reply.
 const CLIENTS: usize = 64;
 
-/// Eventual writes of each client.
+/// The number of eventual writes that each client makes.
 const WRITES: usize = 30;
 
 /// How long a write may take.

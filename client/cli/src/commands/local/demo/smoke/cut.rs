@@ -25,7 +25,7 @@ const AT_ONCE: Duration = Duration::from_millis(500);
 /// The timeout of an operation that must succeed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Operations of each kind.
+/// How many times each kind of operation is run.
 const ROUNDS: usize = 5;
 
 /// Isolates the region, and checks both sides of the partition.

@@ -19,7 +19,7 @@ use super::{SmokeResults, millis, until};
 /// How long the regions may take to converge after the load has stopped.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(20);
 
-/// One node's digests: keyspace and hexadecimal digits.
+/// One node's digests, as pairs of a keyspace name and a hexadecimal digest.
 type Digests = Vec<(String, String)>;
 
 /// Waits for equal digests, then reads every key in every region. Missing writes are recorded as violations for the final verdict.
@@ -63,7 +63,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The digests of all nodes, in order; `None` when one does not answer.
+/// The digests of all nodes, in order, or `None` if any node does not respond.
 async fn digests(cluster: &Cluster) -> Option<Vec<Digests>> {
     let mut all = Vec::with_capacity(cluster.shape.nodes());
     for node in 0..cluster.shape.nodes() {

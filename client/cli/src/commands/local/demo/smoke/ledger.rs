@@ -58,7 +58,7 @@ impl Ledger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Assigns a counter and an amount. No other weak increment has the same pair.
+    /// Returns the counter key and the amount for the next eventual or session increment. Each such pair is used only once.
     pub(crate) fn next_weak(&self, run: &str) -> (String, i64) {
         let mut facts = self.facts();
         let number = facts.weak;

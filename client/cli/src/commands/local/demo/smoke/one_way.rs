@@ -18,7 +18,7 @@ use super::{CUT_REGION, SmokeResults, milliseconds};
 /// The timeout of an operation that must succeed.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Puts and gets in each region, one after another.
+/// The number of puts, and of gets, that each region runs sequentially.
 const ROUNDS: usize = 200;
 
 /// Cuts the region's outbound traffic, measures eventual operations in every region, and heals the cut.

@@ -57,8 +57,8 @@ impl Cell {
         }
     }
 
-    /// Returns the text of any other cell. `points` means that the file surely uses decimal points, because commas
-    /// separate its cells.
+    /// Returns the text of a cell that is not a key or a set element. `points` is true if commas separate the file's cells, which
+    /// implies that its numbers use decimal points.
     ///
     /// # Errors
     /// Why the cell is ambiguous, and which option resolves that.

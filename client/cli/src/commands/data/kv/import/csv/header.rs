@@ -90,7 +90,7 @@ pub(super) fn find(
             }
         }
     }
-    // A first line that cannot be parsed is the more likely cause.
+    // No header was found. If the first line cannot be parsed with any separator, report that error as the likely cause.
     let parsed = separators.iter().map(|it| split(lines, 0, *it, args));
     let errors: Option<Vec<String>> = parsed.map(Result::err).collect();
     Err(match (errors.and_then(|mut it| it.pop()), closest) {
@@ -135,8 +135,8 @@ fn split(
     Ok(row.map(|row| Header::new(&row, separator)))
 }
 
-/// Consumes the `count` lines above the header, if each fills at most half as many cells as the header.
-/// A fuller line could be the real header.
+/// Consumes the `count` title lines above the header. Fails if a line has more than half as many filled cells as the header,
+/// because that line could be the real header.
 fn skip_titles(
     lines: &mut Lines,
     count: usize,

@@ -7,7 +7,7 @@ use crate::commands::data::kv::import::file::TOO_LONG;
 use crate::commands::data::kv::import::json::BYTES_MAX;
 use crate::commands::data::kv::import::text::Text;
 
-/// A file that was concatenated from several files can have this at the start of any line.
+/// A byte-order mark. In concatenated files, it can appear at the start of any line.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// One line of a file.
@@ -22,7 +22,7 @@ pub(super) struct Lines {
     text: Text,
     ahead: VecDeque<Line>,
     number: u64,
-    /// A read error loses part of a line, so all later reads must fail too.
+    /// The first read error. It loses part of a line, so all later reads must fail too.
     error: Option<String>,
 }
 

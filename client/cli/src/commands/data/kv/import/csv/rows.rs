@@ -36,7 +36,7 @@ impl Row {
         extra.is_some_and(|extra| extra.iter().all(Cell::is_blank))
     }
 
-    /// Whether a cell contains a quote without being quoted, which no program that uses quoting writes.
+    /// Whether an unquoted cell contains a quote. A program that uses CSV quoting never writes such a cell.
     fn has_stray_quote(&self) -> bool {
         let mut cells = self.cells.iter();
         cells.any(|cell| !cell.quoted && cell.text.contains('"'))
@@ -269,7 +269,8 @@ impl Rows {
         }
     }
 
-    /// Whether the first line of the next row, and one of its other lines, would each be a complete row without quoting.
+    /// Whether quotes may have joined several rows into `row` by accident. This is suspected if its first line and at least one
+    /// other line are complete rows when quotes are read as ordinary characters.
     fn may_hide_rows(&mut self, row: &Row) -> bool {
         let width = self.width;
         let mut is_complete = |offset| {
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn tsv_from_a_spreadsheet_is_unquoted() {
+    fn tsv_from_a_spreadsheet_is_parsed_with_csv_quoting() {
         let text = "1\t\"x\ny\"\n\"2\t3\"\tz\n4\t\"12\"\"\"\n";
         let (rows, warning) = parse(text, b'\t', None).unwrap();
         let rows: Vec<String> = rows.into_iter().map(|(_, cells)| cells).collect();
