@@ -56,8 +56,8 @@ pub use absence::Absences;
 pub use moves::{Move, MoveRefused, Moves, Stage, purges, same_places};
 pub use placement::{Placement, RegionSets};
 
-/// A flag in the encoded version, set once a shard has moved. The former nodes and the moves then follow the
-/// description.
+/// A flag in the encoded version, set once a shard has moved. The encoding then has the former nodes and the [`Moves`]
+/// after the `description` field.
 const HAS_MOVES: u64 = 1 << 63;
 
 /// A flag in the encoded version, set if [`Absences`] follow the moves.
@@ -89,7 +89,7 @@ pub struct Configuration {
     /// The regions, nodes and keyspaces after any move in progress has finished. It is in effect only if the
     /// configuration [is applied](Configuration::is_applied).
     pub topology: Arc<Topology>,
-    /// The store with which each configuration voter may vote on the next version.
+    /// For each configuration voter, the ID of its store. Only that store may vote on the next version.
     pub stores: BTreeMap<NodeId, StoreName>,
     /// The same topology with its names and addresses. The core does not read it. Empty while nodes use their topology
     /// files.
@@ -124,8 +124,8 @@ impl Configuration {
         !self.description.is_empty()
     }
 
-    /// The topology with which a node opens a store that may not have this version. It includes the shards in which the
-    /// node may have voted, because a store without shards would skip the check for data loss.
+    /// The topology that a node uses to open a store that may not contain this version yet. It includes the shards in
+    /// which the node may have voted, because a store without shards would skip the check for data loss.
     pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
         let from = self.moves.under_way.as_ref().map(|it| &it.from);
         from.filter(|it| it.has(node)).unwrap_or(&self.topology)
@@ -150,20 +150,20 @@ pub struct Proposal {
 pub enum Change {
     /// Another topology is applied.
     Topology {
-        /// As in [`Configuration`].
+        /// The new topology.
         topology: Arc<Topology>,
-        /// As in [`Configuration`]; not empty.
+        /// The new [`Configuration::description`]. It must not be empty.
         description: Bytes,
         /// The leaving nodes to force-remove. The move does not wait for them.
         given_up: BTreeSet<NodeId>,
-        /// As in [`Move`]; `None` leaves it as it is.
+        /// The new [`Move::max_rate`], or `None` to keep the current rate.
         max_rate: Option<NonZeroU64>,
     },
     /// The default levels change.
     DefaultLevels(Bytes),
     /// A region is evicted.
     Evict(Eviction),
-    /// A node has lost the writes in this time range that no other replica had.
+    /// A node has lost its unreplicated writes from this time range.
     Gap(NodeId, Gap),
 }
 

@@ -26,7 +26,7 @@ pub struct Eviction {
 pub struct Evictions {
     /// The newest eviction of each region that has had one.
     pub regions: BTreeMap<RegionId, Eviction>,
-    /// For each node, the time of the eviction after which its store was created.
+    /// For each node that has replaced its store, the time of the eviction that caused the replacement.
     pub renewed: BTreeMap<NodeId, Hlc>,
 }
 
@@ -37,7 +37,7 @@ impl Evictions {
         held.is_some_and(|it| it.at >= eviction.at)
     }
 
-    /// The time of the eviction after which a node's store was created, or zero if there is none.
+    /// The time of the eviction that caused a node to replace its store, or zero if there was none.
     pub fn renewed(&self, node: NodeId) -> Hlc {
         self.renewed.get(&node).copied().unwrap_or(Hlc::ZERO)
     }
@@ -83,8 +83,11 @@ pub struct Renewed {
     pub node: NodeId,
     /// The time of the eviction.
     pub at: Hlc,
-    /// In a node's report about itself, whether it has merged the late writes of its previous store. In a report about
-    /// another node, whether this store is outdated and every replica has all of its entries that the sender has.
+    /// The meaning depends on the sender:
+    ///
+    /// - If `node` is the sender: whether it has merged the late writes of its previous store.
+    /// - Otherwise: whether the store of `node` is outdated, and every replica has all of the entries that the sender
+    ///   has from that store.
     pub merged: bool,
 }
 

@@ -9,9 +9,9 @@ use crate::limits::GAPS_MAX;
 /// A time range in which a region acknowledged writes that were lost with the disk of its only replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Gap {
-    /// Some replica has every write up to this time.
+    /// The start of the range. Every write up to this time survives on some replica.
     pub from: Hlc,
-    /// The region wrote nothing between this time and its report of the loss.
+    /// The end of the range. The region wrote nothing between this time and its report of the loss.
     pub to: Hlc,
 }
 

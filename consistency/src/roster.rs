@@ -51,8 +51,8 @@ pub enum Member {
     Closed,
 }
 
-/// A flag in the version of a stored format 2 roster that lists logs that continued past their ends. Logs that still
-/// continue have not ended.
+/// A flag in the encoded version of a roster in stored format 2. If it is set, the record also lists logs that
+/// continued past their recorded ends. Decoding drops the ends of the logs that are still open.
 const HAS_CONTINUED: u64 = 1 << 63;
 
 /// One version of a roster.
@@ -89,7 +89,7 @@ impl Roster {
         }
     }
 
-    /// Whether the roster was decided, unlike the initial roster.
+    /// Whether the replicas decided this roster. This is false only for the initial roster.
     pub fn is_decided(&self) -> bool {
         self.version > 0
     }
@@ -130,8 +130,8 @@ impl Roster {
         }
     }
 
-    /// Whether this replica can be closed while a majority stays open. Any majority could readmit a closed replica, so
-    /// every majority must contain an open replica, which the closed timestamp takes into account.
+    /// Whether this replica can be closed while a majority stays open. Any majority could readmit a closed replica. The
+    /// closed timestamp counts only open replicas, so every majority must contain an open replica.
     pub fn may_close(&self, node: NodeId) -> bool {
         let open = self.members.values().filter(|m| **m != Member::Closed);
         self.term(node).is_some() && open.count() > majority(self.members.len())

@@ -21,13 +21,13 @@ pub(crate) use zones::spread;
 /// types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ValueType {
-    /// Bytes; the greatest stamp wins.
+    /// A byte string. The write with the greatest stamp wins.
     Register,
     /// A sum of increments and decrements.
     Counter,
     /// A counter that never goes below zero.
     Quota,
-    /// Elements; a concurrent add wins over a remove.
+    /// A set of elements. A concurrent add wins over a remove.
     Set,
     /// An estimate of how many different items were added.
     Distinct,
@@ -35,7 +35,8 @@ pub enum ValueType {
     Multi,
     /// Named fields. Each field has its own type, which is part of its key.
     Map,
-    /// The registers of one partition key as one strong object.
+    /// The registers under one partition key, stored as one object so that a strong write can change several of them at
+    /// once.
     Bundle,
 }
 
@@ -67,13 +68,13 @@ pub enum Mixing {
 pub struct Keyspace {
     /// The type of the keyspace's rows.
     pub value_type: ValueType,
-    /// The regions that hold it, in order; none once it is purged.
+    /// The regions that hold the keyspace, in order. Empty once the keyspace is purged.
     pub regions: Vec<RegionId>,
-    /// Replicas of each shard in each region; fewer where the region has fewer nodes.
+    /// The number of replicas of each shard in each region. A region with fewer nodes has one replica on each node.
     pub replicas: u16,
-    /// How many shards it has.
+    /// The number of shards.
     pub shards: u16,
-    /// Whether the keyspace accepts writes below level strong.
+    /// Whether the keyspace accepts writes at levels weaker than `strong`.
     pub mixing: Mixing,
     /// The time to live of registers, counters and set elements; `None` if they do not expire. A register's write can override it.
     pub ttl: Option<Duration>,
@@ -101,7 +102,7 @@ impl Keyspace {
 /// The whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topology {
-    /// Which cluster this is.
+    /// The cluster's ID.
     pub cluster: ClusterId,
     /// The nodes of each region, in ascending order unless the region has [zones](Topology::set_zones).
     pub regions: BTreeMap<RegionId, Vec<NodeId>>,
@@ -145,7 +146,7 @@ impl Topology {
         self.keyspace(row.shard().keyspace)?.holds(row)
     }
 
-    /// A keyspace's policy, if the topology names it.
+    /// A keyspace's policy, or `None` if the keyspace does not exist.
     pub fn keyspace(&self, id: KeyspaceId) -> Option<&Keyspace> {
         match id {
             KeyspaceId::SYSTEM => self.system.as_ref(),
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_system_shard_has_the_voters_of_the_first() {
+    fn system_shard_has_the_same_replicas_as_the_first_shard() {
         let mut topology = topology(5, 3);
         let system = Keyspace {
             shards: 1,
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn every_region_holds_every_shard_and_nodes_share_evenly() {
+    fn shards_are_placed_in_every_region_and_spread_evenly_over_nodes() {
         let topology = topology(5, 3);
         let mut load = BTreeMap::new();
         for shard in topology.shards() {
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_leaves_moves_only_its_own_shards() {
+    fn removing_a_node_moves_only_the_shards_that_it_held() {
         let before = topology(5, 3);
         let mut after = before.clone();
         after.regions.get_mut(&RegionId(0)).unwrap().remove(2);

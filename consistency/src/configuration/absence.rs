@@ -19,14 +19,14 @@ pub struct Absences {
     pub absent: BTreeSet<NodeId>,
     /// The nodes that missed a stage and are not known to have caught up, each with the last stage that it completed.
     pub missed: BTreeMap<NodeId, u64>,
-    /// The nodes that all nodes in `missed` know. Those accept messages from no other node, so one of the known nodes
-    /// must stay to send them the later versions.
+    /// The nodes that are known to every node in `missed`. A node accepts messages only from nodes that it knows, so
+    /// one of these nodes must stay in the cluster to send the later versions.
     pub known: BTreeSet<NodeId>,
 }
 
 impl Moves {
-    /// The moves in `version` if it restarts the current stage without the `absent` nodes. Returns `None` if the move
-    /// to `to` needs one of them.
+    /// The move state for a new `version` that restarts the current stage without the `absent` nodes. Returns `None` if
+    /// the move to the topology `to` needs one of those nodes.
     pub fn without(&self, to: &Topology, absent: &BTreeSet<NodeId>, version: u64) -> Option<Moves> {
         let under_way = self.under_way.as_ref()?;
         let is_present = |node| !absent.contains(&node) && !self.gives_up(node);
@@ -63,8 +63,8 @@ impl Moves {
             role(&old) == role(&new)
         };
         let has_absent = |replicas: &Voters| replicas.nodes().any(|it| absent.contains(&it));
-        // With its outdated placement, an absent voter could inherit shares of former replicas that the next placement
-        // gives to another node.
+        // An absent voter still uses the old placement. It could inherit a former replica's quota share, although the
+        // new placement gives that share to another node.
         let keyspace = topologies[1].keyspace(shard.keyspace);
         let may_take_shares =
             keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.voting);
@@ -90,7 +90,7 @@ impl Moves {
         }
     }
 
-    /// The absences if exactly these nodes have missed stages.
+    /// A copy of the absences in which `nodes` are the only nodes that have missed stages.
     pub(crate) fn missed_by(&self, nodes: impl Iterator<Item = NodeId>) -> Absences {
         let missed: BTreeMap<NodeId, u64> = nodes.map(|it| (it, self.done_by(it))).collect();
         Absences {

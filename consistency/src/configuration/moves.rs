@@ -43,7 +43,7 @@ impl Stage {
 /// A move in progress. Its target is the topology of its configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Move {
-    /// The previous topology, without its former nodes and with the keyspaces that were added since.
+    /// The topology before the move, plus any keyspaces that were added since. Its list of former nodes is empty.
     pub from: Arc<Topology>,
     /// The configuration version that started the move.
     pub begun: u64,
@@ -51,7 +51,8 @@ pub struct Move {
     pub stage: Stage,
     /// The force-removed nodes. The move does not wait for them, and accepts no more data from them.
     pub given_up: BTreeSet<NodeId>,
-    /// The regions in which a set of several replicas changes. Their new replica sets have the generation `begun`.
+    /// The regions in which the move changes a replica set that has, or will have, more than one node. Their new
+    /// replica sets have the generation `begun`.
     pub sealing: BTreeSet<RegionId>,
     /// The maximum rate at which each node copies data in the `learning` stage, in bytes per second.
     pub max_rate: NonZeroU64,
@@ -71,7 +72,7 @@ impl Move {
         })
     }
 
-    /// Extends the move to the keyspaces that `next` adds. Fails if that would change the sealing regions, or if a
+    /// Extends the move to the keyspaces that `next` adds. Fails if that would change the regions in `sealing`, or if a
     /// shard could start on a force-removed node.
     fn with_keyspaces_of(&self, next: &Topology) -> Result<Move, MoveRefused> {
         let from = Arc::new(with_keyspaces_of(&self.from, next)?);
@@ -95,7 +96,7 @@ impl Move {
 pub struct Moves {
     /// The move in progress.
     pub under_way: Option<Move>,
-    /// The version since which the roles of all replicas are unchanged. It identifies the current stage.
+    /// The last version that changed the role of any replica. It identifies the current stage.
     pub since: u64,
     /// The newest stage that has ended. Every node has completed it, except for the nodes that missed it.
     pub done: u64,
@@ -121,7 +122,7 @@ pub enum MoveRefused {
     Purges,
     /// The change adds a keyspace whose voting regions are all still joining.
     OnlyInNewRegions,
-    /// This node is to be force-removed, but is still in the topology.
+    /// The change force-removes this node, but the node is still in the topology.
     Stays(NodeId),
     /// The force-removed nodes may be the only ones that know a chosen value, or are needed to decide the next version.
     NoQuorumLeft,
@@ -147,8 +148,8 @@ pub fn purges(before: &Topology, next: &Topology) -> bool {
 }
 
 impl Moves {
-    /// The moves in `version`, which changes the topology from `before` to `next` and force-removes the nodes in
-    /// `given_up`. A change back to the placement from which a move started rolls the move back.
+    /// The move state for a new `version` that changes the topology from `before` to `next` and force-removes the nodes
+    /// in `given_up`. A change that restores the placement from before the current move rolls that move back.
     ///
     /// # Errors
     /// [`MoveRefused`] if the change is not allowed.
@@ -169,8 +170,8 @@ impl Moves {
         match (&self.under_way, same_places(before, next)) {
             (Some(it), true) if adds && !purges => {
                 (moves.under_way, moves.since) = (Some(it.with_keyspaces_of(next)?), version);
-                // Otherwise, a move that can no longer be rolled back might have to wait for a region that is down for
-                // a long time.
+                // Reject new keyspaces that need an absent node. The move might wait for that node's region for a long
+                // time, with no way to roll back.
                 let absent = &self.absences.absent;
                 if !absent.is_empty() && moves.without(next, absent, version).is_none() {
                     return Err(MoveRefused::UnderWay);
@@ -254,7 +255,7 @@ impl Moves {
         self
     }
 
-    /// The moves in `version` after every node has completed the current stage.
+    /// The move state for a new `version` that follows when every node has completed the current stage.
     #[must_use]
     pub fn next_stage(&self, version: u64) -> Moves {
         let next = |it: &Move| {
@@ -379,7 +380,7 @@ impl Encode for Move {
     }
 }
 
-/// Without the absences, which [`Configuration`](super::Configuration) adds where there are any.
+/// Omits the absences. [`Configuration`](super::Configuration) encodes them separately, if there are any.
 impl Encode for Moves {
     fn encode(&self, out: &mut Encoder) {
         out.option(self.under_way.as_ref());

@@ -8,8 +8,8 @@
 //!
 //! If a region has several replicas, the replicas that vote there also commit the region's log entries.
 //!
-//! A new replica counts as a writer one stage before it serves writes. By the time it does, every node includes it in
-//! the region's closed timestamp.
+//! A new replica counts as a writer one stage before it serves writes. By the time it serves them, every node includes
+//! it in the region's closed timestamp.
 //!
 //! A replica in a read-only region receives entries and serves reads below the `strong` level. It is neither a writer
 //! nor a voter, so making a region writable or read-only requires a move.
@@ -84,7 +84,7 @@ impl RegionSets {
             Some(ReplicaSet { generation, nodes })
         });
         let stage = moves.under_way.as_ref().map(|it| it.stage);
-        // A force-removed set takes no part in commits.
+        // A set whose nodes are all force-removed takes no part in commits.
         let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| moves.gives_up(*it));
         let committing = match (&old, &new, stage) {
             (Some(old), Some(new), Some(Stage::Joint)) if !is_gone(old) => vec![old, new],
@@ -161,7 +161,8 @@ impl Placement {
         &self.serving().voting
     }
 
-    /// The replicas that serve reads below level strong: the servers, and the replicas in read-only regions.
+    /// The replicas that serve reads at levels weaker than `strong`: [`Placement::servers`], and the replicas in
+    /// read-only regions.
     pub fn readers(&self) -> &Voters {
         &self.serving().all
     }

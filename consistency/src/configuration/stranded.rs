@@ -8,9 +8,10 @@ use crate::key::NodeId;
 use crate::topology::Topology;
 
 impl Moves {
-    /// Whether a change that leads to these moves adds a keyspace or force-removes nodes, and leaves the configuration
-    /// voters or a shard without a quorum of nodes that are not evicted. Evicted nodes need such quorums to recover, so
-    /// they could never return.
+    /// Whether a topology change would prevent evicted nodes from returning. `self` is the move state after the change.
+    ///
+    /// To recover, an evicted node needs a quorum of non-evicted nodes among the configuration voters and in every
+    /// shard. A change can break this condition by adding a keyspace or by force-removing nodes.
     pub fn needs_evicted(
         &self,
         (before, next): (&Topology, &Topology),
@@ -26,8 +27,8 @@ impl Moves {
             && !(deciders(established).reached(stays) && next.shards().all(has_quorum))
     }
 
-    /// Whether a node that has lost data needs the votes of nodes that these moves force-remove. `remembers` is true
-    /// for a node that has kept all state on which its region relies.
+    /// Whether a node that has lost data needs the votes of nodes that the move force-removes. `remembers` is true for
+    /// a node that has kept all state on which its region relies.
     pub fn strands_lost(
         &self,
         next: &Topology,

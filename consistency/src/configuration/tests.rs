@@ -228,7 +228,7 @@ fn chain_messages_round_trip_and_truncated_ones_are_rejected() {
 }
 
 #[test]
-fn topology_change_must_keep_the_meaning_of_stored_numbers() {
+fn topology_change_must_keep_the_meaning_of_node_and_keyspace_numbers() {
     type Edit = fn(&mut Topology);
     let cases: [(Edit, bool); 9] = [
         (|it| it.keyspaces[0].ttl = None, true),

@@ -15,6 +15,7 @@
 //! - The *configuration* is the versioned cluster metadata, including the topology. See [`crate::configuration`].
 //! - A *move* is a rebalancing: the migration of shards to the replicas of a new topology.
 //! - A *seal* is a decision within one region about where one writer's logs end.
+//! - A node *states* its logs by reporting their last positions in heartbeats. A *statement* is such a report.
 //!
 //! # Invariants
 //!
@@ -65,14 +66,14 @@ pub(super) struct Membership {
     format: u64,
     deciding: chain::ConfigurationConsensus,
     sealer: seal::Sealer,
-    /// Deferred messages from a configuration version that this node does not know yet.
+    /// Messages that were deferred because their sender has a configuration version that this node does not know yet.
     early: Vec<Envelope>,
     moving: moving::MigrationState,
     transfers: transfer::stage::Transfers,
     silence: absence::UnresponsivePeers,
     standing: Standing,
-    /// The store sequence when the store was opened. After consecutive unconfirmed starts, this is the value from the first of them. A peer
-    /// that saw a higher value proves that the store lost data.
+    /// The store sequence when the store was opened. If peers have not confirmed the latest starts, this is the value from the first of
+    /// those starts. A peer that saw a higher value proves that the store lost data.
     opened_sequence: u64,
     /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
@@ -125,8 +126,8 @@ impl Membership {
         &self.standing
     }
 
-    /// The timestamp of the newest entry of this node in the store when it was opened. A store that lost its latest writes is still an
-    /// earlier state of all shards together, so it has everything written before that entry.
+    /// The timestamp of this node's newest log entry when the store was opened. The store has all of the node's earlier entries, in every
+    /// shard, because a store can lose only its most recent writes.
     pub(super) fn opened_newest(&self) -> Hlc {
         self.opened_newest
     }

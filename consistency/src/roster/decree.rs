@@ -11,14 +11,14 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::version::{Ballot, Origin, Seq};
 
-/// Logged entries of a log that is about to end, committed or not.
+/// Entries of a log that is about to end, whether or not they are committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tail {
     /// The shard.
     pub shard: ShardId,
     /// The origin of the log.
     pub origin: Origin,
-    /// Its term.
+    /// The term of the log.
     pub term: Version,
     /// The sequence number of the first entry.
     pub first: Seq,

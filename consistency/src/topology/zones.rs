@@ -16,7 +16,7 @@ use super::Topology;
 use crate::key::{NodeId, RegionId};
 
 impl Topology {
-    /// The nodes of each zone of a region. A region without zones has one.
+    /// The nodes of each zone of a region. A region without explicit zones counts as a single zone.
     pub fn zones(&self, region: RegionId) -> impl Iterator<Item = &[NodeId]> {
         zones_of(self.regions.get(&region).map_or(&[][..], Vec::as_slice))
     }

@@ -69,7 +69,7 @@ impl Replica {
         }
     }
 
-    /// The evicted peers, whether or not they are settled.
+    /// The evicted peers, including those whose entries have not yet reached every replica.
     pub(super) fn all_evicted_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.peers.keys().copied();
         peers.filter(|it| self.is_evicted(*it)).collect()

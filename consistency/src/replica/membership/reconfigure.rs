@@ -35,8 +35,8 @@
 //! 11       -         2 of A2, B1, C1                            A2
 //! ```
 //!
-//! 1. A1 proposes version 8, and two of A1, B1 and C1 promise and accept it. It contains the new topology and, in
-//!    `Move::from`, the old one.
+//! 1. A1 proposes version 8, and two of A1, B1 and C1 promise and accept it. Version 8 contains the new topology and,
+//!    in `Move::from`, the old one.
 //! 2. In `learning`, A2 copies the rows, logs and change history at a limited rate, and receives new entries. No quorum
 //!    depends on A2. All four nodes report that they have completed stage 8.
 //! 3. In `joint`, A2, B1 and C1 each copy the accepted values of all other holders. A holder responds only when it

@@ -46,8 +46,8 @@
 //!
 //! # Invariants
 //!
-//! - The proposer selects the ends only after promises from at least one non-blank member of every majority, or from
-//!   all replicas. The ends therefore include every committed entry that still exists.
+//! - The proposer selects the ends only after all replicas have promised, or every majority contains a non-blank
+//!   replica that has promised. The ends therefore include every committed entry that still exists.
 //! - A replica accepts ends only when it has all entries up to them.
 //! - A writer starts a term only under its own ballot, and only if it has not promised a higher one. It commits nothing
 //!   between terms.
@@ -98,7 +98,7 @@ pub(crate) struct Sealer {
     attempts: BTreeMap<NodeId, proposer::SealAttempt>,
     /// For each writer, the earliest time of the next attempt.
     pauses: BTreeMap<NodeId, Duration>,
-    /// The writers that needed no action at the last check, each with whether it was suspected to be dead then.
+    /// The writers that needed no action at the last check. The flag shows whether the writer was suspected to be dead then.
     idle: BTreeMap<NodeId, bool>,
     /// The time of the last check, or `None` if checks have not started. `awake_since` is when the last long pause of this process ended.
     checked_at: Option<Duration>,
@@ -123,7 +123,7 @@ impl Membership {
     }
 }
 
-/// Suspicion.
+/// Detecting unresponsive replicas in this region.
 impl Replica {
     /// Whether a replica in this region is suspected to be dead.
     pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
@@ -134,7 +134,8 @@ impl Replica {
         self.peers.get(&node).is_some_and(gone) || self.moves().gives_up(node)
     }
 
-    /// Whether this node can hear a writer that the proposer suspects. This prevents one bad link from sealing a writer's logs.
+    /// Whether this node can hear a writer that the proposer suspects. If it can, it does not promise, so that one bad link cannot cause a
+    /// seal.
     pub(crate) fn can_reach_suspect(
         &self,
         now: Duration,
@@ -207,7 +208,7 @@ impl Replica {
             }
     }
 
-    /// Whether this node has such a vote and can use it now.
+    /// Whether this node has a vote in sealing a writer's logs in a shard, and can cast that vote now.
     fn takes_part(&self, shard: ShardId, writer: NodeId) -> bool {
         self.votes_on_seal(shard, writer)
             && (self.remembers_promises(shard)
@@ -224,7 +225,7 @@ impl Replica {
     fn is_due(&self, shard: ShardId, writer: NodeId, is_gone: bool) -> bool {
         let seal = self.seal_of(shard, writer);
         match (writer == self.me.node, is_gone) {
-            // Its neighbours would seal its logs again for as long as it does not vote.
+            // A lost node seals its own logs only while it is blank. Until it votes, its neighbours would seal any new term again.
             (true, _) if self.is_lost() => self.is_blank(shard, writer),
             (true, _) => !seal.is_open() || self.lacks_joint_seal(shard, writer),
             (false, true) => seal.chosen_in.is_none() || self.lacks_joint_seal(shard, writer),
@@ -273,8 +274,8 @@ impl Replica {
         }
     }
 
-    /// Whether this node should seal a dead writer's logs now, which needs enough live replicas. Normally the first of them proposes. The
-    /// others wait, and then find nothing left to do.
+    /// Whether this node should seal a dead writer's logs now, which needs enough live replicas. Normally the first live replica proposes.
+    /// The others wait, and then find nothing left to do.
     fn is_turn(&self, now: Duration, shard: ShardId, writer: NodeId) -> bool {
         let Some(committers) = self.committers(shard) else {
             return false;
@@ -310,11 +311,13 @@ impl Replica {
     }
 }
 
-/// Moves.
+/// Seals during a move.
 impl Replica {
-    /// Whether the current stage cannot end until some logs of a shard are sealed. There are three reasons: the next stage needs seals
-    /// instead of rosters, the new replica set alone must know all logs in `moved`, and no node waits for a force-removed writer after the
-    /// move.
+    /// Whether the current stage cannot end until some logs of a shard are sealed. There are three reasons:
+    ///
+    /// - The shard still uses rosters, and the next stage needs seals.
+    /// - In the `moved` stage, the new replica set must know all logs without the old set.
+    /// - A force-removed writer's logs must end now, because no node waits for that writer after the move.
     pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
         let Some(held) = self
             .shards
@@ -366,7 +369,7 @@ impl Replica {
     }
 }
 
-/// After a data loss.
+/// Seals after a data loss.
 impl Replica {
     /// Discards this store's promises and acceptances, and rejects all ballots from before now. Until the store accepts a later ballot it
     /// is *blank*: its reports about a writer's logs prove nothing.

@@ -1,7 +1,7 @@
 //! Shard transfer: copies a shard from its other holders to a node that is a new replica or has lost its data.
 //!
 //! The caller lists the holders to copy from in `Fetches`. For a move, `transfer/stage.rs` makes that list. After a
-//! data loss, `rejoin/lost.rs` does. For each shard, the node queries one holder at a time, preferring the nearest:
+//! data loss, `rejoin/lost.rs` makes it. For each shard, the node queries one holder at a time, preferring the nearest:
 //!
 //! 1. The node sends a `Fetch`. The holder responds with a `Page` of its votes, if votes were requested. This repeats
 //!    until the last page, which also reports the holder's position in each log.
@@ -68,10 +68,10 @@ struct PendingFetch {
     round: u64,
     votes: Votes,
     again_at: Duration,
-    /// The holder's log positions and `retired` watermark, from its last page.
+    /// From the holder's last page: its log positions, and the time up to which it has retired tombstones.
     holds: Option<HeldPositions>,
-    /// The positions from the holder's previous response. Reaching them is enough while the holder still has them. Otherwise an initial
-    /// copy that is slower than client writes would never finish.
+    /// The positions from the holder's previous response. This node needs to reach only these positions, unless the holder now reports
+    /// lower ones. Otherwise an initial copy that is slower than client writes would never finish.
     held_before: Option<HeldPositions>,
     /// The closed timestamps of absent nodes, from the last page. They become valid once this node has the corresponding entries.
     statements: Vec<Statement>,
@@ -93,7 +93,7 @@ fn least_of((logs, retired): HeldPositions, before: Option<&HeldPositions>) -> H
 }
 
 impl Fetches {
-    /// Replaces a shard's list of holders to copy from, and starts each of them from the beginning.
+    /// Replaces a shard's list of holders to copy from, and discards the progress made with each holder.
     pub(super) fn want(&mut self, shard: ShardId, holders: impl IntoIterator<Item = NodeId>) {
         self.in_flight.remove(&shard);
         let left = holders.into_iter().map(|it| (it, Bytes::new()));
@@ -383,8 +383,7 @@ impl Replica {
             && (*retired <= held.watermarks.retired || !may_hold_forgotten)
     }
 
-    /// Pulls the entries that the holder listed or, once they are applied, continues with the next holder. Returns `true` in the second
-    /// case.
+    /// Pulls the entries that the holder listed. If they are all applied already, continues with the next holder and returns `true`.
     fn catch_up_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
         let asked = self.membership.fetches().in_flight.get(&shard);
         let Some(from) = asked.filter(|it| it.holds.is_some()).map(|it| it.peer) else {

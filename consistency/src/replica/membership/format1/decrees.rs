@@ -36,7 +36,7 @@ enum RosterChange {
     Begin,
     /// End the logs of all replicas permanently.
     Last,
-    /// Decide the roster that was already accepted.
+    /// Finish an interrupted proposal whose roster was already accepted.
     Recover,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct RosterProposal {
     want: RosterChange,
     /// The replicas that have promised, each with the roster that it had accepted.
     promised: BTreeMap<NodeId, Option<(Ballot, Arc<Roster>)>>,
-    /// For each log to be ended, the furthest position that any of those replicas has.
+    /// For each log to be ended, the furthest position that any replica in `promised` has.
     held: Ends,
     /// The roster to be accepted, once it is known.
     roster: Option<Arc<Roster>>,
@@ -111,7 +111,7 @@ impl Replica {
         if self.may_configure() {
             return Some(RosterChange::Last);
         }
-        // The node's own promise can also reject its entries, if its proposal failed.
+        // After a failed proposal, this node's own acceptor may still reject this node's entries.
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
@@ -151,7 +151,8 @@ impl Replica {
             asked: false,
             accepted: BTreeSet::new(),
         });
-        // The proposer promises last. If the others can still hear the suspect, no replica then rejects its entries.
+        // The proposer promises last. Then no replica rejects the suspected node's entries while the other replicas can still hear that
+        // node.
         for node in set.nodes.iter().filter(|node| **node != me) {
             self.send_roster_prepare(turn, set, *node);
         }
@@ -406,7 +407,7 @@ impl Replica {
         let Some(proposal) = &kept.proposal else {
             return;
         };
-        // This node's own accepted roster counts even without its promise. Otherwise no replica might ever recover that roster.
+        // Include the roster that this node has accepted, even if this node has not promised. Otherwise that roster might never be decided.
         let accepted = proposal.promised.values().flatten();
         let accepted = accepted.chain(&kept.acceptor.accepted);
         let newest = accepted.max_by_key(|(ballot, _)| *ballot);
@@ -449,7 +450,8 @@ impl Replica {
         if proposal.want != RosterChange::Begin {
             return self.may_close(known, of).then(|| known.closing(of, ends));
         }
-        // A replica that starts a new term also lists the logs that no other replica has. Some peers were told that they are not empty.
+        // When this node starts a new term, it also lists its logs that no other replica has. It may have reported entries in those logs,
+        // and peers would keep waiting for them.
         for log in self.open_logs(set, &[me]).into_keys() {
             ends.entry(log).or_insert(0);
         }
@@ -461,7 +463,7 @@ impl Replica {
         Some(opening)
     }
 
-    /// The logs of which this replica lacks entries up to the roster's ends, each with its local position.
+    /// The logs in which this replica has not reached the roster's end position, each with the local position.
     fn lacking(&self, known: &Roster, roster: &Roster) -> Ends {
         let here = |((shard, origin), end): (&(ShardId, Origin), &Seq)| {
             let held = self.held_to(*shard, *origin);
@@ -538,7 +540,8 @@ impl Replica {
         }
         kept.accepted_at = accepted_at;
         self.store_acceptor(turn, &set);
-        // Earlier statements did not mention this roster. Leave a gap in the pushes, so that no peer builds on those statements.
+        // This node's earlier reports of its log positions did not mention this roster. Skip a push number, so that peers do not combine
+        // those reports with later pushes.
         for peer in self.peers.values_mut() {
             peer.skip_push();
         }

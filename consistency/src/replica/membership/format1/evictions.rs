@@ -19,7 +19,7 @@ use crate::replica::step::Turn;
 /// The evictions that peers have reported in heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedEvictions {
-    /// For each peer, the eviction of this node's region that it knows.
+    /// For each peer, the time at which that peer says this node's region was evicted.
     mine: BTreeMap<NodeId, Hlc>,
     /// The evictions that this node has not adopted, each with the peers that report it.
     reporters: BTreeMap<(RegionId, Hlc), BTreeSet<NodeId>>,
@@ -61,7 +61,7 @@ impl Replica {
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
-        // The other entries list settled nodes, or describe the sender.
+        // Skip reports with `merged` set. They describe the sender or its settled nodes (`rejoin/stores/settled.rs`).
         for it in heartbeat.renewed.iter().filter(|it| !it.merged) {
             self.raise_renewed(turn, it.node, it.at);
         }
@@ -87,9 +87,10 @@ impl Replica {
         }
     }
 
-    /// Whether to adopt an eviction that a peer reports. It is adopted if the peer is not evicted itself, and every shard keeps a quorum
-    /// despite this and the known evictions. Otherwise it is adopted only before the first configuration version, once a quorum reports it.
-    /// The peer's evictions then replace the known ones.
+    /// Whether to adopt an eviction that a peer reports. There are two cases:
+    ///
+    /// - The peer is not evicted itself, and every shard keeps a quorum after this eviction and the known evictions.
+    /// - No configuration exists yet, and a quorum reports the eviction. The peer's evictions then replace the known evictions.
     fn may_adopt_eviction(
         &mut self,
         turn: &mut Turn<'_>,
@@ -124,7 +125,7 @@ impl Replica {
         true
     }
 
-    /// Discards the undecided evictions if they and the decided evictions together leave no quorum.
+    /// Keeps only the evictions in the configuration, if the additional evictions from heartbeats would leave a shard without a quorum.
     pub(crate) fn yield_to_decided(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
         let stays = |node| !self.is_outdated(node);
         let yields = !self.undecided_evictions().0.is_empty() && !self.are_quorums(stays);

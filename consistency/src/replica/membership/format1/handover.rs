@@ -1,8 +1,8 @@
 //! Translates a [shard transfer](crate::replica::membership::transfer) into the messages of format 1, which uses
 //! transfers only after a data loss.
 //!
-//! A pull that returns all of a peer's data replaces the page that completes the rows. [`Readmit`] replaces the request
-//! for votes, and [`Handover`] replaces the page of votes.
+//! Format 1 has no last page for rows: the rows are complete when an anti-entropy pull has returned all of a peer's
+//! data. [`Readmit`] replaces the request for votes, and [`Handover`] replaces the page of votes.
 
 use bytes::Bytes;
 
@@ -119,7 +119,7 @@ fn handover_of(page: Page, after: Bytes) -> Handover {
         Some((key, Accepted { ballot, value }.to_record()))
     };
     let mut slots: Vec<_> = page.votes.into_iter().filter_map(slot).collect();
-    // The requester continues after the last slot that it receives. If the page ends with a promise, send an empty one to mark the
+    // The requester continues after the last slot that it receives. If the page ends with a promise, add an empty slot to mark the
     // position.
     let is_promise = |next: &Bytes| slots.last().is_none_or(|(key, _)| key != next);
     if let Some(next) = page.next.filter(is_promise) {

@@ -118,7 +118,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Applies the rosters of their replica sets to shards that are new here or have new replicas. Some of those sets may be new too.
+    /// Applies the known rosters to shards that are new on this node or have new replicas. Creates the roster state of any new replica set.
     pub(crate) fn keep_rosters_of(&mut self, shards: &[ShardId]) {
         for shard in shards {
             let placement = self.shards.get(shard).map(|held| held.placement.clone());
@@ -161,12 +161,12 @@ impl Replica {
         self.shards.iter().filter(has).map(|it| *it.0).collect()
     }
 
-    /// The replica set with which this node keeps, or kept, a roster for a shard.
+    /// This node's replica set for a shard, if that set has or once had a roster.
     pub(crate) fn own_set(&self, shard: ShardId) -> Option<&ReplicaSet> {
         self.shards.get(&shard)?.roster_set(self.me.node)
     }
 
-    /// The roster state of that set. `None` if the set is too small to close a replica.
+    /// The roster state of this node's replica set for a shard. `None` if the set is too small to close a replica.
     pub(crate) fn neighbours_of(&self, shard: ShardId) -> Option<&RosterState> {
         self.membership.rosters.kept.get(self.own_set(shard)?)
     }
@@ -177,7 +177,8 @@ impl Replica {
         held.is_some_and(|it| it.uses_rosters(self.me.node))
     }
 
-    /// The term of the entries that this node logs now. While the node is closed, its entries go beyond the ends of its old logs.
+    /// The term under which this node appends entries now. While the roster lists the node as closed, new entries go beyond the recorded
+    /// ends of its old logs.
     pub(crate) fn roster_term(&self, shard: ShardId) -> Version {
         let Some(kept) = self.neighbours_of(shard) else {
             return 0;
@@ -214,14 +215,15 @@ impl Replica {
         self.neighbours_of(shard).is_some_and(refuses)
     }
 
-    /// The version of the newest roster that this node has accepted. Only a peer that knows this version may rely on the node's statements.
+    /// The version of the newest roster that this node has accepted. Only a peer that knows this version may rely on this node's closed
+    /// timestamps.
     pub(crate) fn newest_accepted(&self, shard: ShardId) -> Version {
         let kept = self.neighbours_of(shard);
         kept.map_or(0, |it| it.acceptor.newest(&it.known))
     }
 
-    /// The time up to which this node may rely on its own closed timestamp. If it has accepted a roster that is not known to be chosen, a
-    /// writer that it does not count may write after the time of that acceptance.
+    /// The time up to which this node may rely on its own closed timestamp. If the node has accepted a roster that is not known to be
+    /// chosen, the limit is the time of that acceptance. The roster may admit a writer that the closed timestamp does not yet include.
     pub(crate) fn own_closed_timestamp_limit(&self, shard: ShardId) -> Hlc {
         let open = self
             .neighbours_of(shard)
@@ -241,8 +243,8 @@ impl Replica {
     }
 
     /// Ends the logs of a readmitted node in a cluster without a configuration. For shards of which the node is its region's only replica,
-    /// a roster ends each log at the last entry that any replica has. The logs in `told`, which peers may have only heard of, are ended
-    /// too.
+    /// a roster ends each log at the last entry that any replica has. The roster also ends the logs in `told`, which peers know of but may
+    /// have no entries from.
     pub(crate) fn end_lost_logs(
         &mut self,
         turn: &mut Turn<'_>,
@@ -300,7 +302,7 @@ impl Replica {
             .collect()
     }
 
-    /// The shards for which a peer's statements cannot be used yet, each with the roster version that this node lacks.
+    /// The shards for which a peer's reported log positions cannot be used yet, each with the roster version that this node lacks.
     pub(crate) fn unknown_rosters(
         &self,
         from: NodeId,
@@ -376,8 +378,8 @@ impl Replica {
         before
     }
 
-    /// Stops waiting for logs that the roster does not list. Such a log was empty when its term ended, regardless of what its writer had
-    /// stated. Statements about a new term never arrive before the roster.
+    /// Stops waiting for logs that the roster does not list. Such a log was empty when its term ended, whatever position its writer had
+    /// reported. Reports about a new term never arrive before the roster.
     fn forget_unnamed(&mut self, shards: &[ShardId], before: &Roster, roster: &Roster) {
         let began = |node: &&NodeId| {
             let term = roster.term(**node);
@@ -482,7 +484,8 @@ impl Replica {
         }
     }
 
-    /// Appends the entries beyond the ends of this node's logs again. With `wants_new`, they go to new logs.
+    /// Re-appends this node's uncommitted entries that are beyond the recorded ends of its logs. If `wants_new` is set, the entries go to
+    /// new logs.
     fn leave_logs(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], wants_new: bool) {
         if wants_new {
             self.renew_origin(turn);

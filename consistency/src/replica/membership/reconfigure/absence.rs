@@ -28,9 +28,9 @@ pub(crate) struct UnresponsivePeers {
     proposed: Option<Moves>,
 }
 
-/// The other nodes' side.
+/// Continuing a move without absent nodes.
 impl Replica {
-    /// Tracks the unresponsive peers. An absent node proposes nothing, because it may be the one that is cut off.
+    /// Tracks the unresponsive peers. An absent node proposes nothing, because it may be cut off itself while its peers are healthy.
     pub(crate) fn watch_silence(&mut self, now: Duration) {
         let moves = self.moves();
         let silent = self.peers.iter();
@@ -52,10 +52,11 @@ impl Replica {
     }
 
     /// The move state of the next version, if the move can continue without these nodes. Absent nodes stay absent if possible. Otherwise,
-    /// configuration voters that cannot reach different nodes would undo each other's versions forever.
+    /// two configuration voters that disagree about which nodes are reachable would undo each other's versions forever.
     fn moves_without(&self, silent: &BTreeSet<NodeId>) -> Option<Moves> {
         let mut absent = silent.clone();
-        // The survivors of a replica set without a majority may have entries that they cannot commit, and other nodes would wait for them.
+        // If a replica set has lost its majority, treat all of its nodes as absent. The reachable nodes may have entries that they cannot
+        // commit, and the move would wait for those entries.
         let sets = self
             .topology
             .shards()
@@ -101,8 +102,8 @@ impl Replica {
         (statements, absent.into_iter().filter_map(seen).collect())
     }
 
-    /// Records the store sequences of absent nodes in place of a leaving node. Otherwise no peer might detect that one of those stores was
-    /// rolled back.
+    /// Records the store sequences of absent nodes, as another holder has reported them. That holder may leave the cluster, and then no
+    /// peer might be left to detect that an absent node's store was rolled back.
     pub(crate) fn record_absent_nodes(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
             if !self.rules.broken(Mutant::AbsentUnwitnessed)
@@ -141,8 +142,8 @@ impl Replica {
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
                 self.set_closed_timestamp(turn, node, least);
-                // Other holders relay what the absent node wrote, but not how long it vouched for an unresponsive writer. `relayed` keeps
-                // their values.
+                // Do not extend the time for which the absent node vouches for an unresponsive writer, because other holders relay only the
+                // absent node's own writes. The relayed timestamps remain in `relayed`.
                 if let Some(peer) = self.peers.get_mut(&node)
                     && vouches
                     && !self.rules.broken(Mutant::AbsentVouchesOn)
@@ -167,8 +168,8 @@ impl Replica {
         self.membership.transfers.lacks_missed(shard) && !self.rules.broken(Mutant::MissedNothing)
     }
 
-    /// The replicas of a shard that each have everything that this node missed. These are the replicas that have completed the most stages,
-    /// provided that they are ahead of this node.
+    /// The replicas from which this node can fetch everything that it missed in a shard. Any one of them is enough. They are the replicas
+    /// that have completed the most stages, provided that they are ahead of this node.
     pub(crate) fn sources_of_missed_entries(&self, shard: ShardId) -> BTreeSet<NodeId> {
         let moves = self.moves();
         let held = self.shards.get(&shard).filter(|_| self.has_missed());
@@ -184,7 +185,8 @@ impl Replica {
         nodes
     }
 
-    /// Makes peers in other regions state all their logs again. A writer that has left may have ended a log before the stated position.
+    /// Makes peers in other regions report all their log positions again. A writer that has left the cluster may have ended a log before
+    /// the position that was reported earlier.
     pub(crate) fn forget_remote_statements(&mut self) {
         let far = self.peers.keys().copied().filter(|it| !self.is_near(*it));
         for node in far.collect::<Vec<_>>() {

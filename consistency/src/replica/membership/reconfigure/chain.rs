@@ -1,4 +1,5 @@
-//! Decides the next configuration version with one instance of Paxos among the deciders of the current version.
+//! Decides the next configuration version with one instance of Paxos among the *deciders* (configuration voters) of the
+//! current version.
 //!
 //! A decider can lose its disk, and its votes with it. Each store therefore has a random name, and the configuration
 //! lists the name of each decider's store. A decider whose store is not listed must not vote until it has recovered its
@@ -45,7 +46,7 @@ pub(crate) struct ConfigurationConsensus {
     attempt: Option<ConfigurationAttempt>,
     /// The earliest time for the next attempt.
     next_at: Duration,
-    /// Since when an automatic version, such as the next stage of a move, has been due.
+    /// The time at which an automatic change, such as the next stage of a move, became due.
     due_since: Option<Duration>,
 }
 
@@ -66,7 +67,7 @@ struct ConfigurationAttempt {
     names_store: bool,
     /// The deciders that have promised, each with the name of its store.
     promised: BTreeMap<NodeId, StoreName>,
-    /// The value with the highest ballot that any of them has accepted.
+    /// The value with the highest ballot that any decider in `promised` has accepted.
     newest: Option<(Ballot, Arc<Configuration>)>,
     /// The version in the accept requests, and the deciders that have accepted it.
     asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
@@ -294,7 +295,8 @@ impl Replica {
         }
     }
 
-    /// Starts an attempt if one is due: to propose a change, to list this store, or to decide a version that was accepted but not chosen.
+    /// Starts a Paxos attempt if one is due. An attempt proposes a change, adds this node's store to the configuration, or finishes
+    /// deciding a version that was accepted but not chosen.
     pub(crate) fn advance_chain(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         if now < self.membership.deciding.next_at || self.is_removed() {
@@ -367,8 +369,9 @@ impl Replica {
         all.reached(has)
     }
 
-    /// Recovers the votes of an unlisted store, once the deciders that have not promised cannot form a quorum. The promises then include
-    /// every value that an earlier store helped to choose, and no proposal that the earlier store promised can succeed later.
+    /// Recovers this node's votes if the configuration does not list its store. Waits until the deciders that have not promised are too few
+    /// to form a quorum. The promises then include every value that this node's earlier store helped to choose, and no proposal that the
+    /// earlier store promised can succeed later.
     fn recover_decider_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
         let is_covered = self
             .deciders()
@@ -408,7 +411,8 @@ impl Replica {
         self.peers.iter().all(|(node, peer)| {
             let is_heard =
                 peer.reachable(now) && peer.last_ping.is_some() && !self.is_outdated(*node);
-            // A lost decider may already vote. Until it has heard of this start, it counts the acceptance of this node's lost store.
+            // A decider in the `Lost` state may already be voting on versions. Until it learns that this node has restarted, it still
+            // counts an acceptance from this node's lost store.
             let is_spared =
                 peer.lost && (peer.echoed > 0 || self.rules.broken(Mutant::LostDeciderUntold));
             is_heard
@@ -449,8 +453,8 @@ impl Replica {
         self.membership.deciding.attempt = Some(attempt);
     }
 
-    /// The version to propose if no promise contained an accepted value. If nothing else is due, this is a version that only this node has
-    /// accepted.
+    /// The version to propose if no promise contained an accepted value. If no change is due, returns the version that this node has
+    /// already accepted, if any.
     fn wanted_version(&self, attempt: &ConfigurationAttempt) -> Option<Arc<Configuration>> {
         let (known, deciding) = (self.configuration(), &self.membership.deciding);
         let mut next = match (&deciding.proposal, known) {
@@ -507,7 +511,7 @@ impl Replica {
     }
 }
 
-/// Every node's side.
+/// Message dispatch, and the acceptor's side.
 impl Replica {
     /// Handles a message of the configuration protocol.
     pub(crate) fn on_chain(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Chain) {

@@ -57,7 +57,8 @@ impl Replica {
         self.membership.configuration.as_ref()
     }
 
-    /// Loads the format that all nodes can read. An earlier start learned it from the nodes, some of which may be unreachable now.
+    /// Loads the newest format that all nodes can read. The value is stored because some of the nodes that reported it may be unreachable
+    /// after a restart.
     pub(crate) fn restore_format(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
         self.membership.format = read_meta(reader, layout::FORMAT)?.unwrap_or_default();
         Ok(())
@@ -80,7 +81,7 @@ impl Replica {
             .map_or(0, |it| it.version)
     }
 
-    /// Sends the configuration to a peer, if there is one.
+    /// Sends the configuration to a peer. Does nothing before the first version.
     pub(crate) fn send_configuration(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         if let Some(chosen) = self.membership.configuration.clone() {
             self.send(turn, to, Message::Chain(Chain::Chosen(chosen)));
@@ -94,8 +95,8 @@ impl Replica {
         if theirs < self.version() && is_heartbeat {
             self.send_configuration(turn, from);
         }
-        // An older heartbeat has no closed timestamp for the shards that this node has gained since. It may also be from a move that was
-        // rolled back, so it may state entries that are now void, and vouch under a seal that was deleted.
+        // Ignore a heartbeat from an outdated stage. It has no closed timestamp for the shards that this node has gained since. If it is
+        // from a move that was rolled back, it may also report void entries, or vouch under a deleted seal.
         let moves = self.moves();
         let under_way = moves.under_way.as_ref();
         if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
@@ -114,7 +115,8 @@ impl Replica {
         if theirs <= self.version() || needs_none || self.rules.broken(Mutant::LinksLate) {
             return true;
         }
-        // The message may have overtaken the version, which waits for the sender's disk. A deferred heartbeat would be useless.
+        // The message may have overtaken the new configuration, which the sender sends only after a disk sync. Defer the message, unless it
+        // is a heartbeat, which would be useless later.
         if !is_heartbeat && self.membership.early.len() < self.batches.caps.early_messages {
             self.membership.early.push(envelope.clone());
         }
@@ -122,7 +124,7 @@ impl Replica {
     }
 
     /// Handles a message from a node that is not a peer. If either node has left the cluster, the sender may not know that yet and may have
-    /// no other way to learn it, so this sends it the configuration.
+    /// no other way to learn it, so this node replies with the configuration.
     pub(crate) fn inform_former_node(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
         let is_known = envelope.cluster == self.topology.cluster
             && self.topology.region_of(envelope.from).is_some();
@@ -220,9 +222,9 @@ impl Replica {
         turn.emit(InternalEvent::Configured);
     }
 
-    /// The numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.
+    /// The node numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.
     fn reused_numbers(&self, before: &Topology) -> Vec<NodeId> {
-        // If this node skipped versions, the new holder may already be leaving.
+        // If this node skipped versions, the node that reuses the number may already be leaving.
         let takes_part = |it: NodeId| self.topology.has(it) || self.established().has(it);
         // A node that is still leaving, or stays after a rollback, is still a peer.
         let is_reused =
@@ -230,8 +232,8 @@ impl Replica {
         before.former.keys().copied().filter(is_reused).collect()
     }
 
-    /// Deletes what this node stored about the former holders of these numbers. After a restart, it would otherwise tell a new holder
-    /// how far the former holder's store had advanced, and the new holder would conclude that it has lost data.
+    /// Deletes this node's records about the removed nodes that had these numbers. Otherwise, after a restart, this node would report a
+    /// removed node's store sequence to the new node with that number, which would conclude that it has lost data.
     fn forget_former_holders(&mut self, turn: &mut Turn<'_>, reused: &[NodeId]) {
         if self.rules.broken(Mutant::FormerHolderRemembered) {
             return;
@@ -246,8 +248,8 @@ impl Replica {
         self.shards.keys().map(|it| it.keyspace).collect()
     }
 
-    /// Leaves an empty record of log positions for each of these keyspaces that is no longer held. Deleted values stay in the storage
-    /// engine's files for a while, and such records show the node which keyspaces it may have to erase from those files.
+    /// Writes an empty record of log positions for each keyspace in `before` that this node no longer holds. Deleted values stay in the
+    /// storage engine's files for a while, and these records identify the keyspaces that may still have to be erased from those files.
     fn mark_released_keyspaces(&self, turn: &mut Turn<'_>, before: &BTreeSet<KeyspaceId>) {
         let held = self.keyspaces_held();
         let released = before.difference(&held).filter(|_| !self.is_removed());

@@ -1,8 +1,8 @@
 //! One node's part in a move: its role for each shard, completing a stage, and deleting the shards that it no longer
 //! holds.
 //!
-//! A node records each completed stage durably and reports it in heartbeats. A decider that has this report from all
-//! nodes proposes the next stage (`chain.rs`).
+//! A node records each completed stage durably and reports it in heartbeats. A configuration voter that has this report
+//! from all nodes proposes the next stage (`chain.rs`).
 //!
 //! This record also reveals data loss. If a stage has ended and the local store has not completed it, then another
 //! store of this node did, so the node has lost data. The exception is a stage that ended while the node was absent
@@ -34,7 +34,7 @@ use crate::request::Level;
 use crate::topology::Topology;
 use crate::unstable::Request;
 
-/// The families in which a shard has records, in the order in which they are deleted.
+/// The column families in which a shard has records, in the order in which they are deleted.
 const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];
 
 /// This node's progress in moves.
@@ -182,7 +182,7 @@ pub(crate) fn placed_at(
     placed
 }
 
-/// Roles.
+/// Queries about this node's roles and the progress of the move.
 impl Replica {
     pub(crate) fn moves(&self) -> &Moves {
         moves_of(self.membership.configuration.as_ref())
@@ -272,7 +272,7 @@ impl Replica {
             .collect()
     }
 
-    /// The number of shards of which this node still has to copy something in the current stage.
+    /// The number of shards for which this node still has data to copy in the current stage.
     fn shards_left(&self) -> usize {
         self.membership.transfers.shards_left() + self.shards_awaiting_history().count()
     }
@@ -288,7 +288,7 @@ impl Replica {
     }
 }
 
-/// Role changes.
+/// Applying role changes, completing stages and deleting released shards.
 impl Replica {
     /// Adapts to a configuration whose move state differs from `before`, or that has fewer shards.
     pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
@@ -308,7 +308,7 @@ impl Replica {
         self.time.set_regions(clocks);
         self.place_shards(turn);
         if is_other_move && before.under_way.is_some() && self.keeps_history() {
-            // The store had to keep all entries of the arriving shards until now.
+            // During the move, the store had to keep all log entries of the incoming shards. Report which entries it may delete now.
             self.emit_all_dispensable(turn);
         }
         self.notice_skipped_stage(turn, before);
@@ -322,8 +322,9 @@ impl Replica {
         self.wake_all_sessions(turn);
     }
 
-    /// Releases the shards that a finished move took away, or that a rolled-back move was bringing. This is needed even if the next move
-    /// brings them back, because tombstones may have been collected without this node in between.
+    /// Releases the shards that a finished move has assigned to other nodes, and the shards that a rolled-back move was copying here. This
+    /// is needed even if the next move assigns them to this node again, because tombstones may have been collected without this node in
+    /// between.
     fn release_left_by_move(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         let has_moved_out = |it: &Placement| {
@@ -340,8 +341,9 @@ impl Replica {
         }
     }
 
-    /// Handles the rollback of a move in which seals may have shortened logs. A region's only replica cannot retract its statements about
-    /// those logs, so if this node lacks stated entries, the peer must state all its logs again.
+    /// Handles the rollback of a move in which seals may have shortened logs. After the rollback, a peer may be its region's only replica,
+    /// which cannot retract the log positions that it has reported. If this node has not reached those positions, the peer must report all
+    /// its positions again.
     fn forget_stated_in_move(&mut self, before: &Moves) {
         let taken_back = before
             .under_way
@@ -367,14 +369,14 @@ impl Replica {
         let is_new = !self.established().has(me) && self.stage() == Some(Stage::Learning);
         let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
-            // The statements and data received so far were for other shards, or came from nodes that had missed the same stages.
+            // The log positions and data received so far were for other shards, or came from nodes that had missed the same stages.
             self.forget_closed_timestamps(turn);
             self.membership.loss = None;
             self.lose_data(turn);
         }
     }
 
-    /// Resets the closed timestamp of every peer, until that peer has stated all its logs again.
+    /// Resets the closed timestamp of every peer, until that peer has reported all its log positions again.
     fn forget_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.forget_stated(node);
@@ -435,7 +437,7 @@ impl Replica {
             peer.share(shared.map(|(shard, _)| *shard).collect());
         }
         self.reset_tally(&changed);
-        // A peer that holds none of these shards may be the only one that knows a roster that others need now.
+        // Peers may now need rosters that they ignored earlier, and this node may be the only one that knows those rosters.
         self.resend_rosters();
         self.keep_rosters_of(&changed);
         self.follow_writers(turn, &changed);
@@ -543,7 +545,7 @@ impl Replica {
         leaving.any(|shard| self.placement_of(*shard).holders().contains(self.me.node))
     }
 
-    /// The records that are deleted next: each family of each shard, with the key after which the deletion starts.
+    /// The key ranges to delete next, each as a column family, a shard and the key after which the deletion starts.
     pub(crate) fn next_deletions(&self) -> impl Iterator<Item = (Family, ShardId, Bytes)> {
         let leaving = self.membership.moving.leaving.iter();
         leaving.flat_map(|(shard, (first, after))| {
@@ -587,8 +589,8 @@ impl Replica {
         if returns {
             self.place_shards(turn);
             self.begin_stage(turn);
-            // Peers' statements about a shard were ignored during its deletion. A learner receives them again in the next stage, but an old
-            // disk image may get the shard back after the last stage.
+            // This node ignored the log positions that peers reported for a shard during its deletion. A new replica receives them again in
+            // the next stage, but a node restored from an old disk image may get the shard back after the last stage.
             if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
                 self.forget_closed_timestamps(turn);
             }

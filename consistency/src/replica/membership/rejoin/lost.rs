@@ -79,7 +79,7 @@ struct VoteRecovery {
     /// The time from [`RecoveryPhase::Clock`].
     lost_before: Hlc,
     shards: BTreeMap<ShardId, ShardReport>,
-    /// This node may have forgotten the log entries that it accepted under lower ballots.
+    /// This node may have forgotten the log entries that it accepted under ballots below this ballot.
     blank_below: Ballot,
     /// The time range of lost writes. Set once all peers have responded.
     gap: Option<Gap>,
@@ -167,7 +167,7 @@ impl Replica {
         }
     }
 
-    /// Whether a peer has all rows. If it votes now, it has lost nothing, even if it was not yet voting when it responded.
+    /// Whether a peer has all rows. A peer that is voting now has lost no data, even if it was not yet voting when it sent its rows.
     pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
         self.peers.get(&node).is_some_and(|it| it.votes)
@@ -384,8 +384,10 @@ impl Replica {
         }))
     }
 
-    /// Whether a page has the epoch in which this node will vote. Always true unless the node is recovering votes. A peer may have reached
-    /// a newer epoch with votes that this node forgot, or for another recovering node. The node then queries all holders again.
+    /// Whether a page has the shard epoch in which this node will vote. Always true unless the node is recovering votes.
+    ///
+    /// A peer may be in a newer epoch, in which the lost store voted or which another recovering node started. This node then moves to a
+    /// newer epoch too, and queries all holders again.
     pub(in crate::replica::membership) fn is_of_epoch_wanted(
         &mut self,
         turn: &Turn<'_>,

@@ -16,12 +16,12 @@
 //! # Writes before the store is confirmed
 //!
 //! Until the peers respond, the node does not know where its logs end, and it must not reuse a log position. Writes
-//! therefore wait. If the peers do not respond in time, the writes go to new logs under a new origin. That is only the
-//! fallback, because every replica keeps the end of every log that it has ever seen.
+//! therefore wait. If the peers do not respond in time, the writes go to new logs under a new origin. New logs are only
+//! the fallback, because every replica keeps the end of every log that it has ever seen.
 //!
-//! If the process stops before the store is confirmed, the next start checks the store as the first start found it
-//! ([`VerifiedPrefix`]), regardless of later writes. Peers never learn the store sequences of those writes, so no vote
-//! depends on them.
+//! If the process stops before the store is confirmed, the next start checks the state that the store had at the first
+//! unconfirmed start ([`VerifiedPrefix`]), and ignores later writes. Peers never learn the store sequences of those
+//! writes, so no vote depends on them.
 //!
 //! # Start numbers
 //!
@@ -129,7 +129,7 @@ impl Encode for VerifiedPrefix {
     }
 }
 
-/// The requests that wait for the startup check, and the deadline after which those that may append to a log stop waiting.
+/// The requests that wait for the startup check. Requests that may append to a log stop waiting at the deadline `until`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeferredRequests {
     pub(crate) jobs: BTreeSet<JobId>,
@@ -317,8 +317,8 @@ impl Replica {
         }
     }
 
-    /// Handles a peer that starts a new store. Durably marks all its previous stores as old, however much they contain, and fences its
-    /// earlier starts.
+    /// Handles a peer that has replaced its store. Durably marks all of the peer's previous stores as outdated, whatever their store
+    /// sequence, and fences its earlier starts.
     pub(crate) fn outdate_earlier_stores(
         &mut self,
         turn: &mut Turn<'_>,
@@ -386,8 +386,8 @@ impl Replica {
         }
     }
 
-    /// Repeats overdue startup checks. They are normally repeated with the next scheduled heartbeat, but that never becomes due for a peer
-    /// that constantly gets heartbeats as replies.
+    /// Repeats overdue startup checks. A check is normally repeated with the next scheduled heartbeat. That heartbeat never becomes due if
+    /// this node constantly sends the peer heartbeats as replies.
     pub(crate) fn repeat_startup_checks(&mut self, turn: &mut Turn<'_>) {
         let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
@@ -415,8 +415,8 @@ impl Replica {
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {
-                // Peers drop messages from a start that is older than one they know. This is not stored, because the next start learns it
-                // again.
+                // Peers drop messages from a start that is older than one they know. The raised start number is not stored, because the
+                // next start gets the same response.
                 self.me.start = seen_start.saturating_add(1 + self.random.next() % START_STEP_MAX);
             }
             return;
@@ -424,8 +424,8 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.has_answered |= seen_start == self.me.start;
         }
-        // A response to an earlier start does not cover the votes that that start cast afterwards. A response to this start contains its
-        // number, which the request carried.
+        // Count only responses that contain the current start number. A response to an earlier start does not cover the votes that the node
+        // cast after that response.
         if let Standing::Asking { answered } = &mut self.membership.standing
             && seen_start == self.me.start
         {
@@ -440,7 +440,7 @@ impl Replica {
     }
 
     /// The time until which a request must wait, if any. A request that may append to a log waits for the startup check. A write also waits
-    /// while it is too early to assign its timestamp.
+    /// until this node's clock can give it a timestamp that peers accept.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && self.logs.fresh_origin().is_none()
@@ -461,8 +461,10 @@ impl Replica {
         }
     }
 
-    /// Starts voting once, for every shard, a quorum has confirmed the store, or all voters have responded and a wider quorum has confirmed
-    /// it.
+    /// Starts voting once the store is confirmed for every shard. A shard needs one of the following:
+    ///
+    /// - A quorum of its voters has confirmed the store.
+    /// - All of its voters have responded, and a *wider* quorum has confirmed the store: that of a shard with more regions.
     pub(crate) fn vote_if_vouched_for(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.membership.standing else {
             return;
@@ -486,7 +488,8 @@ impl Replica {
         {
             return;
         }
-        // If this node is a quorum on its own, only read-only replicas know of its writes. It waits for them as long as writes wait.
+        // If this node is a quorum on its own, only read-only replicas know of its writes. Wait for their responses until the deadline for
+        // deferred writes.
         let is_unheard = |it: &Placement| {
             it.servers().reached(|n| n == me) && !it.readers().nodes().all(has_told)
         };
@@ -501,10 +504,10 @@ impl Replica {
             "the startup check cannot end a recovery"
         );
         if !self.membership.previous_start_confirmed || lacks_answers {
-            // Peers could not detect it if this store, or the previous start, had lost the end of its log.
+            // Start new logs. This store or the previous start may have lost the end of a log, and no peer could have detected that.
             self.open_origin(turn);
         }
-        // The node may have removed log entries or may vouch for a writer, and peers accept such statements only from a voting node.
+        // The node may have removed log entries or may vouch for a writer, and peers accept such reports only from a voting node.
         self.announce_all_logs_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
@@ -552,7 +555,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn start_numbers_follow_the_clock_and_rise_when_it_does_not() {
+    fn start_numbers_follow_the_clock_and_increase_even_if_it_stops_or_goes_back() {
         let clock = Duration::from_secs(100);
         for random in [0, 1, START_STEP_MAX - 1, u64::MAX] {
             let first = next_start(0, clock, random);
@@ -566,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn two_starts_on_one_copy_have_different_numbers() {
+    fn two_starts_from_the_same_disk_image_get_different_start_numbers() {
         let (copy, clock) = (50 * SECOND, Duration::from_secs(100));
         let first = next_start(copy, clock, 7);
         assert!(next_start(copy, clock + Duration::from_secs(1), 7) > first);

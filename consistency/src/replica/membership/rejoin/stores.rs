@@ -94,7 +94,8 @@ pub fn outliving(
         })?;
     }
     let is_there = |key| Ok(old.get(Family::Meta, key)?.is_some());
-    // An old copy that is put back: another store has begun after the same eviction, and may have promised anything.
+    // Detect a restored old disk image. In that case, another store was already created after the same eviction, and its promises are
+    // unknown.
     let decided: Option<Configuration> = read_meta(old, layout::CONFIGURATION)?;
     let is_second = decided.is_some_and(|it| it.evictions.renewed(node) >= eviction.at);
     let was_whole = !is_there(layout::LOST)? || is_there(layout::REMEMBERS)?;
@@ -127,13 +128,13 @@ impl Replica {
         })
     }
 
-    /// The time of the eviction after which a node's store was created.
+    /// The time of the eviction that caused a node to replace its store, or zero if there was none.
     fn renewed(&self, node: NodeId) -> Hlc {
         self.membership.evicted.known.renewed(node)
     }
 
-    /// The eviction fields of a heartbeat: the eviction after which this store was created, the settled nodes, and the undecided evictions
-    /// of format 1.
+    /// The eviction fields of a heartbeat: the eviction after which this store was created, the settled nodes (`stores/settled.rs`), and
+    /// the undecided evictions of format 1.
     pub(crate) fn heartbeat_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
@@ -146,8 +147,8 @@ impl Replica {
         (evicted, renewed)
     }
 
-    /// Whether this store was created after an eviction, and the configuration does not record that yet. Until it does, the node recovers
-    /// no votes, because a peer that knows only the configuration would not query it for them.
+    /// Whether this store was created after an eviction, and the configuration does not record that yet. The node does not recover votes
+    /// until then. A peer that knows only the configuration would consider the node evicted, and would not request its votes.
     pub(super) fn awaits_renewal(&self) -> bool {
         let me = self.me.node;
         let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
@@ -199,7 +200,7 @@ impl Replica {
         nodes.filter(|node| self.is_outdated(*node)).collect()
     }
 
-    /// Whether a node, despite losing or having to replace its store, has forgotten nothing that its region relies on.
+    /// Whether a node still has all the state that its region relies on, although it is `Lost` or must replace its store.
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
@@ -241,7 +242,7 @@ impl Replica {
 
     pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
         if self.renewed(node) < at {
-            // Its outdated store may have vouched for a writer based on entries that are now gone.
+            // The node's outdated store may have vouched for a writer based on entries that are now gone.
             self.forget_stated(node);
         }
         self.membership.evicted.known.renewed.insert(node, at);

@@ -113,8 +113,8 @@ impl Replica {
         tails
     }
 
-    /// Promises a ballot, and stores the entries that come with the tail. Returns `None` if a higher ballot was promised, and otherwise
-    /// whether this replica has all entries up to the ends.
+    /// Promises a ballot, and stores the entries that come with the tail. Returns whether this replica has all entries up to the ends, or
+    /// `None` if it has promised a higher ballot.
     pub(super) fn take_tail(
         &mut self,
         turn: &mut Turn<'_>,

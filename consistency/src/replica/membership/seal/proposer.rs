@@ -29,7 +29,7 @@ pub(super) struct SealAttempt {
 /// The progress of an attempt in one shard.
 #[derive(Debug)]
 struct SealRound {
-    /// The replicas that have promised, each with whether it is blank.
+    /// The replicas that have promised. The flag shows whether the replica is blank, which means that it may have lost entries.
     promised: BTreeMap<NodeId, bool>,
     /// The tail selected from their promises so far.
     tail: Tail,
@@ -122,8 +122,8 @@ impl Replica {
         }
     }
 
-    /// Starts an attempt. A neighbour that proposes promises last, so that no replica rejects entries if the others can still hear the
-    /// writer. A writer that proposes promises first, and commits nothing from then on.
+    /// Starts an attempt. If the proposer is a neighbour, it promises last, so that no replica rejects entries while the others can still
+    /// hear the writer. If the proposer is the writer, it promises first, and commits nothing from then on.
     pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
@@ -160,7 +160,7 @@ impl Replica {
         self.send_seal(turn, me, attempt, SealStep::Prepare, alone);
     }
 
-    /// Whether the promises so far include every entry that may be committed. With `assumed`, this node counts as having promised.
+    /// Whether the promises so far include every entry that may be committed. If `assumed` is set, this node counts as having promised.
     fn is_covered(&self, writer: NodeId, shard: ShardId, assumed: bool) -> bool {
         let attempt = self.membership.sealer.attempts.get(&writer);
         let Some(promised) = attempt.and_then(|it| Some(&it.rounds.get(&shard)?.promised)) else {
@@ -363,7 +363,8 @@ impl Replica {
             }
             self.apply_tail(turn, tail);
             rest.extend(self.take_all_rest(turn, tail.shard));
-            // After a data loss, an earlier attempt may have fetched more of a log that this store does not list.
+            // Truncate the logs at the chosen ends. After a data loss, an earlier attempt may have fetched further entries of a log that
+            // this store does not list as its own.
             self.cut_logs(turn, me, tail);
             self.progressed(turn, tail.shard);
         }
@@ -375,8 +376,8 @@ impl Replica {
         self.end_round(turn, writer, shard, pause);
     }
 
-    /// Handles a rejection from a replica that has promised other ballots. If they are higher than the writer's term, the writer needs a
-    /// new term. Otherwise it sends its current term to the replica.
+    /// Handles a rejection from a replica that has promised other ballots. If this node is the writer and those ballots are higher than its
+    /// term, it needs a new term. If they are not higher, it sends its current term to the replica.
     pub(super) fn on_seal_refused(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
         let (me, writer) = (self.me.node, word.writer);
         let mut terms = BTreeMap::<Ballot, Vec<Tail>>::new();

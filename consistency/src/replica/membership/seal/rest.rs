@@ -14,7 +14,7 @@ use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use crate::version::{Dot, Origin, Seq};
 
-/// An entry of the rest, with its old position and the replies that wait for it.
+/// An uncommitted entry beyond a seal, with its old position and the replies that wait for it.
 pub(crate) type UncommittedEntry = (ShardId, Dot, Entry, Vec<PendingReply>);
 
 impl Replica {
@@ -38,7 +38,8 @@ impl Replica {
         rest
     }
 
-    /// Appends the rest again with the same states. The entries get new timestamps, so that no replica assumes that it already has them.
+    /// Appends the uncommitted entries again, with the same row states. The entries get new timestamps, so that no replica assumes that it
+    /// already has them.
     pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<UncommittedEntry>) {
         if self.rules.broken(Mutant::RestDropped) {
             return;

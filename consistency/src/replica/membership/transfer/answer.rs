@@ -123,7 +123,7 @@ impl Replica {
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
         if self.is_near(node) && self.committers(shard).is_some() {
-            // An attempt in progress may have counted the lost store.
+            // A seal attempt in progress may have counted a vote of the lost store.
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();

@@ -265,8 +265,8 @@ impl Replica {
         true
     }
 
-    /// Whether the copy in progress has passed a row, and its senders had applied all writes up to `written`. Such a write must not be
-    /// applied again: its tombstone may have been collected, and no later page would remove the row.
+    /// Whether the copy in progress has passed a row, and its senders had applied all writes up to `written`. If so, a write from that time
+    /// must not be applied again: its tombstone may have been collected, and no later page would remove the row.
     pub(crate) fn copy_has_settled(&self, row: &Row, written: Hlc) -> bool {
         let copy = self
             .shards
@@ -278,8 +278,8 @@ impl Replica {
 
     /// Ends the copy in progress if log entries have delivered everything that it would bring.
     pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Otherwise it never
-        // votes.
+        // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Without that watermark,
+        // the replica would never start voting.
         let awaits_pages = (self.is_lost() || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
@@ -308,8 +308,8 @@ impl Replica {
         }
     }
 
-    /// Deletes the local rows in a page's range that its sender has garbage-collected. There may be millions between two rows of the page,
-    /// so this can stop early. It then returns the last key that it examined.
+    /// Deletes the local rows in a page's range that its sender has garbage-collected. Millions of such rows may be between two rows of the
+    /// page, so the scan can stop early. It then returns the last key that it examined.
     fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
         let (from, end) = range_after(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);

@@ -27,13 +27,16 @@ use crate::version::Ballot;
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(super) fetches: Fetches,
-    /// Rows to propose again until this node has accepted at least the given ballot, each with the earliest time to propose it.
+    /// Rows whose copied votes could not be adopted. Each is proposed again until this node has accepted at least the given ballot. The
+    /// duration is the earliest time for the proposal.
     pub(super) proposed: BTreeMap<Row, (Ballot, Duration)>,
     /// The time at which the bytes copied so far would have arrived at the move's rate limit.
     copied_until: Duration,
-    /// Shards that were copied completely from one holder. The remainder consists of concurrent client writes, and is not rate-limited.
+    /// Shards that were copied completely from one holder. Any further data for them comes from concurrent client writes, and is not
+    /// rate-limited.
     copied: BTreeSet<ShardId>,
-    /// Shards in which this node may have missed entries while it was absent, with the holders that each have all of those entries.
+    /// Shards in which this node may have missed entries while it was absent. Any one of a shard's listed holders can supply all of the
+    /// missed entries.
     missed: BTreeMap<ShardId, MissedSources>,
 }
 
@@ -186,7 +189,8 @@ impl Replica {
             && !self.rules.broken(Mutant::LeaverAnswersEarly)
     }
 
-    /// Records that a shard was copied completely from one holder, including the entries behind its statements about absent nodes.
+    /// Records that a shard was copied completely from one holder, and adopts the closed timestamps of absent nodes that the holder
+    /// reported.
     pub(super) fn finish_stage_copy(
         &mut self,
         turn: &mut Turn<'_>,

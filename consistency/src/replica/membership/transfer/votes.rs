@@ -3,8 +3,8 @@
 //! A node stores a copied value as if it had accepted that value itself. There are two cases in which a voting node
 //! must run a new proposal for the row:
 //!
-//! - The node has promised a higher ballot. It must not accept the value, because a read could then mistake the value
-//!   for chosen.
+//! - The node has promised a higher ballot. It must not accept the value, because a read could then mistake it for a
+//!   chosen value.
 //! - The move has an absent node, and the value is not known to be chosen. The absent node may have accepted a higher
 //!   ballot.
 //!
@@ -69,7 +69,7 @@ impl Replica {
         Ok(Some(taken))
     }
 
-    /// Whether an absent node may have accepted a higher ballot that does not build on this one.
+    /// Whether an absent node may have accepted a value under a higher ballot, without knowing the value of `ballot`.
     fn may_be_outbid(&self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> bool {
         let chosen = || self.record(turn, row).ok().flatten().map(|it| it.chosen);
         !self.moves().absences.absent.is_empty()
@@ -119,8 +119,8 @@ impl Replica {
         }
     }
 
-    /// Whether all holders of a shard have sent their last page, which contains the watermark. A proposal that finds no value starts the
-    /// row above that watermark.
+    /// Whether all holders of a shard have sent their last page, which contains the watermark. A proposal that finds no value for a row
+    /// needs that watermark as its starting point.
     fn has_watermarks(&self, shard: ShardId) -> bool {
         !self.membership.transfers.fetches.lacks(shard)
             || self.rules.broken(Mutant::LearnerProposes)

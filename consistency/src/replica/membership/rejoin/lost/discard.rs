@@ -4,8 +4,8 @@
 //! deletes all records of that shard, and recovers as after any loss. The shard is then copied from a peer. The other shards keep their
 //! rows and logs, as in an old disk image, so they only fetch the entries that they lack.
 //!
-//! A shard without another voter cannot be copied, and is never discarded. Its votes are intact, so it keeps them, and is served again
-//! when the node is readmitted.
+//! A shard without another voter cannot be copied, and is never discarded. Its votes are intact, so the node keeps
+//! them, and serves the shard again after readmission.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,8 @@ use crate::replica::shard::LogStates;
 use crate::replica::stored::read_named;
 use crate::topology::Topology;
 
-/// The shards of which `node` is the only voter, in `topology` or before the rebalancing that `configuration` has in progress.
+/// The shards of which `node` is the only voter in `topology`. If `configuration` has a rebalancing in progress, also includes such shards
+/// of the old topology.
 pub fn only_voter_shards(
     node: NodeId,
     topology: &Topology,
@@ -37,7 +38,7 @@ pub fn only_voter_shards(
     topologies.flat_map(of).collect()
 }
 
-/// The damaged parts of a store that a node gives up.
+/// The damaged parts of a store that a node discards.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Discard {
@@ -48,14 +49,14 @@ pub struct Discard {
 }
 
 impl Discard {
-    /// The records to delete, as a family and the shard whose prefix their keys have.
+    /// The records to delete. Each pair selects all records of one shard in one column family.
     pub fn records(&self) -> impl Iterator<Item = (Family, ShardId)> + '_ {
         let families = |shard| [Family::Data, Family::Slot, Family::Log].map(|it| (it, shard));
         let logs = self.logs.iter().map(|shard| (Family::Log, *shard));
         self.shards.iter().copied().flat_map(families).chain(logs)
     }
 
-    /// The changes to the metadata, which must be one batch. The replica may be opened when they and the deletion of
+    /// The changes to the metadata, which must be written in one batch. The replica may be opened when these changes and the deletion of
     /// [`Discard::records`] are durable. Both steps can be repeated after a crash.
     ///
     /// # Errors

@@ -16,7 +16,7 @@ use crate::session::Context;
 
 /// The recovering node's side.
 impl Replica {
-    /// The time range in which this node may have lost writes. `None` if it is not its region's only replica of any shard.
+    /// The time range in which this node may have lost writes. `None` if each of its shards has another replica in this region.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.vote_recovery_mut()?);
         // A shard without other replicas is unrecoverable and serves no session, so it needs no gap.
@@ -28,7 +28,7 @@ impl Replica {
         if votes.gap.is_none() {
             let shards = votes.shards.iter();
             let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
-            // Shards replicate independently, so the loss begins where the shard that is furthest behind ends.
+            // Shards replicate independently, so the gap starts at the lowest closed timestamp of any shard.
             let closed = alone.map(|(_, told)| told.closed);
             let mut from = closed.clone().min()?;
             if self.rules.broken(Mutant::GapFromNewestShard) {
@@ -63,9 +63,9 @@ impl Replica {
     }
 }
 
-/// Every node's side.
+/// Applying recorded gaps, and checking sessions against them.
 impl Replica {
-    /// Stops waiting for the log positions that a node stated before its loss. The node states all its logs again.
+    /// Stops waiting for the log positions that a node reported before its loss. That node then reports all its positions again.
     pub(crate) fn follow_gaps(&mut self, before: Option<&Configuration>, now: &Configuration) {
         for (node, gaps) in &now.gaps {
             if before.and_then(|it| it.gaps.get(node)) != Some(gaps) {

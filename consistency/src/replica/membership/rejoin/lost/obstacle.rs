@@ -21,7 +21,8 @@ pub enum Obstacle {
     Damaged,
     /// Recovery needs these nodes, but they are unreachable or not voting.
     Silent(Vec<NodeId>),
-    /// These replicas of a shard have lost their data. They are so many that a value chosen by them alone may be gone.
+    /// These replicas of a shard have lost their data. They could have chosen a value without the other replicas, so that value may be
+    /// gone.
     TooManyLost(Vec<NodeId>),
 }
 
@@ -56,15 +57,18 @@ impl Replica {
         }
     }
 
-    /// The replicas of a shard that lost data, including this one, if they could have chosen a value on their own. A peer that sent its
+    /// The replicas of a shard that lost data, including this node, if they could have chosen a value on their own. A peer that sent its
     /// votes before its loss does not count as lost.
     fn too_many_lost(&self) -> Option<Vec<NodeId>> {
         self.too_many_lost_except(|node, peer| self.has_all_of(node, peer))
     }
 
-    /// Discards the recovered votes after a peer has lost its data. The votes that it sent may be unknown to all other nodes, and it is
-    /// readmitted without querying this node. It could then recover a lower ballot, which would appear to be chosen. This node therefore
-    /// recovers all votes again, unless it needs that peer's votes. In that case the peer waits for this node.
+    /// Restarts vote recovery after a peer has also lost its data.
+    ///
+    /// The peer may have sent this node votes that no other node has. The peer is readmitted without querying this node, so it could
+    /// recover a value with a lower ballot, which would then appear to be chosen.
+    ///
+    /// Recovery is not restarted if this node needs that peer's votes. In that case the peer waits for this node.
     pub(crate) fn drop_votes_of_lost(&mut self) {
         if self.is_recovering_votes()
             && self.too_many_lost_except(|_, _| false).is_none()
@@ -118,7 +122,7 @@ impl Replica {
     }
 
     /// Whether a peer has votes that this node still needs. A peer that has lost data may hold votes of this node's lost store until it has
-    /// heard of the loss. Heartbeats that an old disk image sent before it knew of the loss do not count.
+    /// heard of the loss. The peer has heard of the loss only if it has echoed a heartbeat that this node sent after detecting the loss.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
         let loss = self.membership.loss.as_ref();
         let untold = loss

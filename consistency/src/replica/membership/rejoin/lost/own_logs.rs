@@ -94,7 +94,7 @@ impl Replica {
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
             self.end_lost_logs(turn, &told, gap);
         }
-        // Peers wait for the log positions that the lost store stated, until this store states lower ones.
+        // Peers keep waiting for the log positions that the lost store reported, until this store reports lower positions.
         for (shard, origin) in told {
             if let Some(held) = self
                 .shards

@@ -26,7 +26,7 @@ use crate::version::Origin;
 pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
     replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
 
-/// The recorded shards, each with whether any data of its keyspace survived.
+/// The shards that are recorded as unrecoverable. For each shard, a flag shows whether any data of its keyspace survived.
 #[derive(Debug, Default)]
 pub(crate) struct UnrecoverableShards {
     shards: BTreeMap<ShardId, bool>,
@@ -51,7 +51,7 @@ impl UnrecoverableShards {
         self.is_loss_partial && held.placement.servers().nodes().eq([node])
     }
 
-    /// Ends the current loss. A later loss is complete unless it is marked again.
+    /// Clears the partial-loss marker after recovery. A later loss affects all shards, unless the marker is set again.
     pub(super) fn end_loss(&mut self, turn: &mut Turn<'_>) {
         if std::mem::take(&mut self.is_loss_partial) {
             turn.delete(Family::Meta, layout::PARTIAL_LOSS.into());
@@ -91,8 +91,11 @@ impl Replica {
 
     /// Whether this node may vote again without the votes of a shard, which it then records as unrecoverable.
     ///
-    /// The new replicas of a moving shard may already depend on the lost votes. A version that reads only an older format would
-    /// ignore the record. A cluster of one node has nothing to recover.
+    /// This is not allowed in three cases:
+    ///
+    /// - The shard is moving, because its new replicas may already depend on the lost votes.
+    /// - The cluster does not write format 3 yet, because an older release would ignore the record.
+    /// - The cluster has only one node, which has nothing to recover.
     pub(super) fn may_recover_without(&self, held: &Shard) -> bool {
         self.is_only_voter(held)
             && held.placement.stage().is_none()

@@ -19,8 +19,8 @@ use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Whether a region is unreachable and every shard has a quorum without it. Its nodes replace their stores only when those quorums
-    /// vote.
+    /// Whether a region is unreachable and every shard has a quorum without it. The evicted nodes need those quorums to replace their
+    /// stores later.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
         // A region without peers is this node's own region, or does not exist.
@@ -35,7 +35,7 @@ impl Replica {
     }
 
     /// Whether these nodes form a quorum of every shard, including shards that this node does not hold. The shards of an accepted version
-    /// count too, because the first version can be chosen yet stay unknown while one decider is unreachable.
+    /// count too, because the first version may be chosen without this node knowing it, while one configuration voter is unreachable.
     pub(crate) fn are_quorums(&self, stays: impl Fn(NodeId) -> bool) -> bool {
         let counts = !self.rules.broken(Mutant::AcceptedHomeEvicted);
         let accepted = self.accepted_configuration();
@@ -57,8 +57,8 @@ impl Replica {
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        // A closed timestamp does not cover shards that this node does not hold. Neither does an earlier eviction, because the node that
-        // raised its `known` may lack those shards too.
+        // This node's closed timestamps cover only the shards that it holds. The `known` time of an earlier eviction cannot cover the other
+        // shards either, because the node that raised that time may not hold them.
         let is_sure = self.holds_all_of(region)
             || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
         let known = nodes

@@ -1,13 +1,17 @@
 //! Decides when `stable` change streams can continue without an evicted node.
 //!
 //! An evicted node's closed timestamp does not advance, and the other replicas may have received different parts of its
-//! logs. A replica calls the node *settled* once it rejects the node's store, and every other replica has confirmed that it
-//! holds all of the node's entries that this replica holds. Each heartbeat lists the sender's settled nodes.
+//! logs. A replica considers the node *settled* when two conditions hold:
 //!
-//! If all replicas call a node settled, they have the same entries of its old store, and will not get any others. The node's
-//! next store writes only after it has received rows from a replica that has stopped calling it settled. Its clock is then
-//! above every time that this replica has reported together with the list. So no entry of the node can arrive at or below the
-//! stable timestamp, which is the minimum of those times.
+//! - The replica rejects the node's store.
+//! - Every other replica has confirmed that it has all of the node's entries that this replica has.
+//!
+//! Each heartbeat lists the sender's settled nodes.
+//!
+//! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others.
+//! The node's next store writes only after it has received rows from a replica that no longer considers it settled. The
+//! node's clock is then above every time that the replica reported while listing the node as settled. The stable
+//! timestamp is the minimum of the reported times, so no entry of the node can arrive at or below it.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +22,9 @@ use crate::mutants::Mutant;
 use crate::replica::Replica;
 
 impl Replica {
-    /// The nodes that this replica calls settled, as a heartbeat lists them.
+    /// The nodes that this replica considers settled, in the form that heartbeats carry.
     pub(super) fn settled_here(&self) -> Vec<Renewed> {
-        // An eviction that no configuration has can still be withdrawn.
+        // An eviction that is not in the configuration yet can still be withdrawn.
         let is_decided = |node| {
             self.eviction_of(node)
                 .is_some_and(|it| self.is_decided(&it))
@@ -43,7 +47,7 @@ impl Replica {
         nodes.into_iter().map(|it| self.as_settled(it)).collect()
     }
 
-    /// The nodes that this replica and all peers that share a shard with it call settled.
+    /// The nodes that are settled according to this replica and to every peer that shares a shard with it.
     pub(crate) fn settled_everywhere(&self) -> BTreeSet<NodeId> {
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::EvictedSkippedUnsettled) {
@@ -58,7 +62,8 @@ impl Replica {
         settled.into_iter().map(|it| it.node).collect()
     }
 
-    /// Names the node's outdated store, so that the entry does not apply to a later eviction of a later store.
+    /// Builds the heartbeat's report that a node is settled. The report identifies the outdated store, so that it does not apply to a later
+    /// eviction of the node's next store.
     fn as_settled(&self, node: NodeId) -> Renewed {
         Renewed {
             node,
