@@ -49,9 +49,9 @@ pub(crate) struct Access {
     node: NodeId,
     path: PathBuf,
     known: watch::Sender<KnownRules>,
-    /// The start of the last read in which a majority confirmed the rules, on the driver's monotonic clock.
+    /// When the last read that confirmed the rules with a majority began, on the driver's monotonic clock.
     confirmed: RwLock<Option<Duration>>,
-    /// The version in the file. The lock is held while new rules are applied.
+    /// The version of the rules that is saved on disk. The lock is held while new rules are applied.
     on_disk: Mutex<Option<u64>>,
 }
 
@@ -115,7 +115,8 @@ impl Access {
         self.users().map(|it| it.rules.version)
     }
 
-    /// Whether callers are rejected until the rules are known. A node with a new disk and no certificates rejects no callers.
+    /// Whether this node must reject callers because it lacks the rules. A node that has no certificates, and has not learned that
+    /// rules exist, accepts all callers.
     pub(crate) fn are_missing(&self, has_certs: bool) -> bool {
         match *self.known.borrow() {
             KnownRules::Nothing => has_certs,

@@ -1,9 +1,9 @@
 //! The audit log: a tamper-evident record of the actions of each user. A node writes it if it has certificates. It
 //! contains no keys or values.
 //!
-//! Requests are counted and the counts are written periodically, so the log grows with the number of users and not with
-//! load. An operator's change has its own lines: one is durable before the change is made, and one before the change is
-//! acknowledged.
+//! Requests are counted and the counts are written periodically, so the log grows with the number of users and not with load. An
+//! operator's change gets two lines of its own. The first is durable before the change is made, and the second is durable before
+//! the change is acknowledged.
 //!
 //! Each line contains the hash of the previous line, and nodes record the newest hashes of each other's logs.
 //! Verification can therefore detect a log that was modified or truncated. `service/security/audited.rs` decides which
@@ -60,7 +60,7 @@ pub(crate) struct Audit {
     /// The counts of calls that are not written yet. Calls that exceed the map's capacity are counted under `None`.
     counts: Mutex<HashMap<Option<Call>, u64>>,
     files: Mutex<Files>,
-    /// Has its own lock, so that reading the head never waits for the disk.
+    /// The number and hash of the newest durable line. It has its own lock, so that reading it never waits for the disk.
     head: Mutex<Head>,
 }
 

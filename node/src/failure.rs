@@ -83,7 +83,7 @@ pub struct Failure {
     pub session_token: Box<[u8]>,
     /// The time to wait before a retry, if a retry can succeed.
     pub retry_after: Option<Duration>,
-    /// Stored behind one pointer, because the size of a failure adds to the size of every request.
+    /// Rarely used information. It is behind a pointer, because the size of `Failure` adds to the memory of every request.
     details: Option<Arc<Details>>,
 }
 
@@ -295,7 +295,7 @@ impl Failure {
         Failure::invalid("", message)
     }
 
-    /// The call is not served here.
+    /// This server does not support the call.
     pub fn not_served(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unimplemented, "NOT_SERVED", message)
     }
@@ -404,7 +404,7 @@ impl Failure {
             if let Some(row) = &details.current
                 && row.encoded_len() <= CURRENT_IN_STATUS_BYTES_MAX
             {
-                // A row that was never written encodes to no bytes, which must differ from a missing key.
+                // Insert the entry even if it is empty, because a row that was never written encodes to zero bytes.
                 metadata.insert("current".to_owned(), hex(&row.encode_to_vec()));
             }
         }

@@ -32,7 +32,7 @@ pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 /// The changes of one keyspace at one level.
 pub(crate) struct Feed {
     state: Mutex<FeedState>,
-    /// The pending expirations, if this feed reports them. They are at least as new as the tail's tip.
+    /// The pending expirations, if this feed reports them. They are up to date at least to the newest cached tip.
     ends: Option<RwLock<Ends>>,
     /// Whether a call has used the feed since the last tip.
     was_asked: AtomicBool,
@@ -44,7 +44,7 @@ pub(crate) struct Feed {
 
 struct FeedState {
     tail: Tail<Tip>,
-    /// The reason why the tail has no tip. `None` before the first tip.
+    /// The error that the driver or the feed reported instead of a tip, if any.
     refusal: Option<Refusal>,
 }
 
@@ -94,8 +94,8 @@ impl Feeds {
                 }
             };
             if let Some(why) = stops {
-                // Continuing would read all rows again at each tip. Reject calls for a while, and then let a later call start a new
-                // feed.
+                // The feed failed to start, and each further attempt would read all rows again. Reject calls for a while, and then
+                // let a later call start a new feed.
                 feed.restart(Some(Err(why)));
                 drop(tips);
                 tokio::time::sleep(FEED_LINGER).await;
@@ -215,7 +215,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Adds a page on the way to a tip, and wakes the calls that wait for it.
+    /// Caches the next page of the changes up to `tip`, and wakes the calls that wait for those changes.
     fn add(&self, tip: &Arc<Tip>, page: Page) {
         let page = Arc::new(page);
         let wakes_all = lock(&self.state).tail.add(tip, &page);

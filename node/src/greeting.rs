@@ -88,8 +88,8 @@ impl Greeting {
         let (names, written) = (self.names.get(), self.formats.written());
         PeerHello {
             format_version: written.into(),
-            // Capped, so that one node's `format_max` holds back all nodes. A node that received data in a newer format could not
-            // be rolled back.
+            // Report no format above `format_max`, so that this setting on one node holds back all nodes. A node that received data
+            // in a newer format could not be rolled back.
             newest_format: self.formats.most.max(written).into(),
             topology_epoch: names.epoch(),
             topology_digest: names.digest().to_be_bytes().to_vec().into(),
@@ -257,7 +257,8 @@ impl Formats {
         }
         self.store.write_format(written);
         self.metrics.writes_format(written);
-        // Notify the core after the store, because the core's record of the format must lock out older versions.
+        // Notify the core after the store. The core then writes its record of the format in the new format, which older versions
+        // cannot open.
         if let Some(driver) = self.driver.as_ref().filter(|_| written > FORMAT) {
             driver.format(written);
         }
@@ -356,7 +357,8 @@ mod tests {
         assert!(greeting.writes_format_3());
     }
 
-    /// The format that a node writes after each report in `told`, if the node itself reads formats up to `most`.
+    /// Returns the format that a node writes after each entry of `told`, which is a peer and the newest format that the peer reads.
+    /// The node itself reads formats up to `most`.
     fn written(others: usize, most: u8, told: &[(u16, u8)]) -> Vec<u8> {
         let mut formats = started(None, others, None);
         // Set directly, so that the test does not depend on the formats that this build reads.

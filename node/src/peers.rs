@@ -12,7 +12,7 @@
 //!
 //! # Reading order
 //!
-//! 1. This file: the set of links, and the driver's way to send on them.
+//! 1. This file: the set of links, and the outboxes through which the driver sends.
 //! 2. `peers/outbox.rs`: the queue for one peer.
 //! 3. `peers/link.rs`: the sending end of a link.
 //! 4. `peers/inbound.rs`: the receiving end of a link.
@@ -54,8 +54,8 @@ use crate::service::Edge;
 use crate::settings::{Derived, LiveNames, Names, TopologySettings};
 use crate::wire::encode_envelope;
 
-/// How long the links to and from the nodes that a rollback removes stay open, for the replies to the writes that those nodes have
-/// forwarded. This is the SDK's default deadline.
+/// How long links stay open after a rollback has removed a node, so that the writes which that node forwarded still get their
+/// replies. It equals the SDK's default deadline.
 const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
 
 /// The outboxes of all peers, into which the driver sends its messages.
@@ -159,7 +159,7 @@ impl PeerSender for Outboxes {
         };
         let bytes = frame.encoded_len();
         let id_bytes = ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes);
-        // The connection adds the difference of the request IDs, which can list both the removed and the added entries.
+        // The request IDs are sent as a difference, which can list both removed and added entries. Reserve twice their size.
         if bytes + 2 * id_bytes > MESSAGE_BYTES_MAX {
             self.metrics.message(to, Direction::Oversized, kind, bytes);
             self.oversized.note(to, kind, bytes);
@@ -222,7 +222,8 @@ impl Dialler {
         loop {
             let names = Arc::clone(&newest.borrow_and_update());
             if could_roll_back && names.under_way().is_none() {
-                // A rollback adds no peer, so the delay affects only the removed ones. The next move needs its links at once.
+                // Delay the update of the links. A rollback adds no peer, so this affects only removed nodes. A new rebalancing
+                // ends the delay, because it needs its links at once.
                 let mut later = self.names.subscribe();
                 let next_move = later.wait_for(|it| it.under_way().is_some());
                 let _ = tokio::time::timeout(ROLLBACK_GRACE, next_move).await;
@@ -307,7 +308,7 @@ mod tests {
     use crate::residency::tests::names;
 
     #[tokio::test]
-    async fn a_message_that_is_too_long_is_counted_and_the_link_carries_the_next() {
+    async fn oversized_message_is_dropped_and_counted_without_breaking_the_link() {
         let (me, peer) = (NodeId(0), NodeId(1));
         let metrics = Arc::new(Metrics::new(names(), me));
         let outboxes = Outboxes::new(&names(), me, metrics.clone());

@@ -190,7 +190,7 @@ impl Edge {
         self.names().region_of(self.node)
     }
 
-    /// The deadline that is `time` from now.
+    /// Returns the point on the monotonic clock that is `time` from now.
     fn after(&self, time: Duration) -> Duration {
         self.driver.monotonic() + time
     }

@@ -7,9 +7,9 @@
 //! a value:      0x01 | id 8 | ciphertext | tag 16       the tag covers keyspace and sort key
 //! ```
 //!
-//! Equal values in one row have equal ciphertexts, so conditions, siblings and retries work on ciphertext. For this
-//! purpose the nonce is fixed, and GCM-SIV derives its own from the plaintext and the value's location. Keys are
-//! random, so a subject that returns after an erasure gets a different key.
+//! Equal values in one row have equal ciphertexts, so conditions, siblings and retries work on ciphertext. To achieve this, the
+//! nonce is fixed. GCM-SIV then derives its initialization vector from the plaintext and the value's location. Keys are random, so
+//! a subject that returns after an erasure gets a different key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -71,7 +71,7 @@ impl SubjectKey {
         out.into()
     }
 
-    /// Whether a stored value names this key.
+    /// Whether a stored value carries the ID of this key.
     pub(crate) fn is_of(&self, stored: &[u8]) -> bool {
         stored.get(1..=ID_BYTES) == Some(&self.id)
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn key_cache_expires_keys_within_the_wait_of_an_erasure() {
+    fn cached_key_expires_before_an_erasure_finishes_waiting() {
         crate::mutant::holds_unless(DiskMutant::LeaseIgnored, || {
             let remembered = SubjectKeyCache::default();
             remembered.note(&row(0), Some(&key()), Duration::ZERO);

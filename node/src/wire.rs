@@ -90,7 +90,7 @@ pub(crate) struct Options {
 pub(crate) struct Target {
     /// The keyspace's number.
     pub(crate) id: KeyspaceId,
-    /// Its policy.
+    /// The keyspace's policy.
     pub(crate) policy: Policy,
     /// The level for requests that do not specify a level.
     pub(crate) default_level: Level,
@@ -271,7 +271,7 @@ fn field_from_wire(field: &v1::Field) -> Result<Field, Failure> {
     })
 }
 
-/// A field without its element.
+/// Converts a map field to protobuf, without its set element.
 pub(crate) fn field_to_wire(field: Field) -> v1::Field {
     use v1::field::Of;
     let of = match field.field_type {
@@ -354,7 +354,7 @@ pub(crate) fn in_time(transport: Duration) -> Duration {
     transport.saturating_sub((transport / 10).min(EARLIER))
 }
 
-/// The most by which the node shortens a caller's timeout.
+/// The maximum time by which the node shortens a caller's timeout.
 const EARLIER: Duration = Duration::from_millis(10);
 
 /// Parses and validates the options of a request.
@@ -544,7 +544,7 @@ fn receipt_to_wire(names: &Names, node: NodeId, receipt: &Receipt) -> v1::Receip
     let node_name = |node: &NodeId| names.node_name(*node).to_owned();
     let region = names.node_names(node).map(|node| node.region);
     v1::Receipt {
-        // Rounded up: the bound must hold.
+        // Round up, because the staleness is an upper bound.
         staleness_ms: receipt
             .staleness
             .map(|age| age.as_nanos().div_ceil(1_000_000) as u64),

@@ -50,7 +50,7 @@ pub(super) struct Users {
     pub(super) shortest_offline: Option<Duration>,
     accounts: Vec<Account>,
     by_label: HashMap<String, usize>,
-    /// Maps the SHA-256 of a token to its account's index and its expiry time.
+    /// Maps the SHA-256 of a token to the index of its account and the token's expiry time.
     by_token: HashMap<String, (usize, u64)>,
 }
 
@@ -245,7 +245,7 @@ impl Asker {
         }
     }
 
-    /// The smallest overlap that may be reported to the caller, according to its most permissive grant.
+    /// The smallest overlap of two sets that may be reported to the caller, according to the caller's most permissive grant.
     pub(crate) fn min_overlap(&self, names: &Names, need: Need<'_>) -> u32 {
         let Rights::Of(users, at) = &self.rights else {
             return OVERLAP_LEAST;

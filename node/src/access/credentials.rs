@@ -75,7 +75,7 @@ impl Credentials {
         matches!(self.who, Who::Node(node) if !self.proves_node(names.node_name(node), names.cluster_id()))
     }
 
-    /// The same credentials, without the identity of a node if the certificate no longer matches that node's number.
+    /// Returns these credentials, but removes the node identity if another node now has that node's number.
     pub(crate) fn current(mut self, names: &Names) -> Credentials {
         if self.is_of_former_holder(names) {
             self.who = Who::Nobody;
@@ -120,7 +120,7 @@ mod tests {
     use crate::residency::tests::names;
 
     #[test]
-    fn node_identity_requires_the_certificate_of_the_current_holder() {
+    fn node_identity_requires_the_certificate_of_the_node_that_now_has_the_number() {
         let who = |name: &str| {
             let shown = Credentials {
                 certified: Some(vec![dns_name(Kind::Node, name, "c")].into()),

@@ -124,7 +124,7 @@ pub struct Grant {
     /// Only in this keyspace and its parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
-    /// Only partition keys that begin with this.
+    /// Only for partition keys with this prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Only at these levels.
@@ -136,7 +136,7 @@ pub struct Grant {
     /// Only in keyspaces that are stored in no regions other than these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
-    /// The smallest overlap that is reported. Overrides [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
+    /// The smallest overlap of two sets that `Kv.Overlap` reports. Overrides [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
 }
@@ -168,7 +168,7 @@ impl<'a> Need<'a> {
         !matches!(self.verb, Verb::Backup | Verb::Erase)
     }
 
-    /// Whether a client would read or write the keys of data subjects, which no grant allows.
+    /// Whether the call would give a client access to the encryption keys of data subjects, which no grant allows.
     pub fn touches_keys(self, names: &Names) -> bool {
         self.is_of_values() && self.rows.is_some_and(|(id, _)| names.holds_keys(id))
     }

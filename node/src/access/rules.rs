@@ -101,8 +101,8 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// Reads and checks an `access.toml` that will replace these rules. Users that remain keep their tokens, and references to
-    /// keyspaces and regions that no longer exist may remain where they are.
+    /// Reads and validates an `access.toml` that will replace these rules. Users that remain keep their tokens. The file may keep
+    /// existing references to keyspaces and regions that have been removed.
     ///
     /// # Errors
     /// [`SettingsError`] with every problem found, by line.
@@ -222,7 +222,7 @@ impl Rules {
     /// Returns the problems that these rules have and the `current` rules do not.
     ///
     /// Valid rules can become invalid without being changed, for example when a keyspace is dropped. Such a problem must not block
-    /// other changes, above all revocations. Each existing problem excuses one equal problem in the same role or user.
+    /// other changes, especially revocations. For each problem in `current`, one equal problem in the same role or user is ignored.
     pub(crate) fn problems_added_to(&self, current: &Rules, names: &Names) -> Vec<Problem> {
         if DiskRules::of_process().broken(DiskMutant::AllRulesValidated) {
             return self.problems(names);

@@ -63,7 +63,7 @@ fn gets(access: &Access, shown: &Credentials, seconds: u64) -> Result<(), Denial
 const GET: &str = r#"may = ["get"]"#;
 
 #[test]
-fn each_field_of_a_grant_narrows_it() {
+fn each_optional_field_of_a_grant_restricts_what_the_grant_allows() {
     for (narrowed, whole, part) in [
         (r#"keyspace = "all""#, true, true),
         (r#"keyspace = "de""#, false, true),
@@ -89,7 +89,7 @@ fn each_field_of_a_grant_narrows_it() {
 }
 
 #[test]
-fn user_region_is_resolved_on_each_request_and_denied_while_unknown() {
+fn user_is_denied_only_while_its_region_is_missing_from_the_topology() {
     let mut outdated = names().described().clone();
     outdated.topology.regions.truncate(1);
     for keyspace in &mut outdated.topology.keyspaces {
@@ -166,7 +166,7 @@ fn grant_with_a_prefix_does_not_cover_a_shorter_prefix() {
 }
 
 #[test]
-fn token_is_valid_until_it_expires_and_not_over_remote_plaintext() {
+fn token_is_rejected_after_it_expires_and_over_remote_plaintext() {
     let (mut rules, (token, text)) = (rules(GET, ""), Token::fresh("a_b", 100));
     rules.users.get_mut("a_b").unwrap().tokens.push(token);
     assert!(!rules.to_json().contains(&text));

@@ -17,7 +17,7 @@ pub(super) struct Files {
     node: String,
     /// A new file is started when the newest file exceeds this size.
     file_bytes: u64,
-    /// `None` until the files have been read, and after a failure, which leaves the state of the last lines unknown.
+    /// The end of the log. It is `None` until the files have been read, and after a failed write, which leaves the end unknown.
     head: Option<Head>,
 }
 
@@ -52,8 +52,8 @@ fn whole(bytes: &[u8]) -> Option<usize> {
     bytes.iter().rposition(|it| *it == b'\n').map(|at| at + 1)
 }
 
-/// Reads lines, starting at a file number and an offset. Also returns the start of the next lines. The result is empty at the end
-/// of the log.
+/// Reads a page of lines, starting at a file number and an offset. Also returns the position of the next page. The page is empty at
+/// the end of the log.
 pub(super) fn page(
     folder: &Path,
     (first, offset): (u64, u64),

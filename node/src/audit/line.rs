@@ -42,7 +42,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// An event that the node caused, and not a caller.
+    /// Creates an event that has no caller, because the node itself caused it.
     pub(crate) fn new(did: &str, about: Option<String>) -> Event {
         Event {
             did: did.to_owned(),

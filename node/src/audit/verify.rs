@@ -40,7 +40,7 @@ pub struct Summary {
     pub witnessed: u64,
 }
 
-/// The hashes that the logs record of each other: by node and line number, each hash with the node that recorded it.
+/// The hashes that nodes recorded of each other's logs. Maps a node and a line number to pairs of a hash and the node that recorded it.
 type Witnessed = BTreeMap<String, BTreeMap<u64, BTreeSet<(String, String)>>>;
 
 /// Verifies the logs in these data directories, or in copies of their `audit` folders. The nodes in `replaced` are known to have

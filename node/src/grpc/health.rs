@@ -50,7 +50,7 @@ impl Reporter {
         loop {
             ticks.tick().await;
             let answers = edge.disk_answers();
-            // A node whose disk is full or has failed makes no syncs.
+            // A node whose disk is full or has failed does not sync at all, so log missing syncs only while the node is serving.
             if answered && !answers && edge.driver.condition() == Condition::Serving {
                 let silent = edge.metrics.disk_silent_for();
                 tracing::error!(

@@ -5,8 +5,8 @@
 //! and reads further requests only while fewer than [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open.
 //! When the connection closes, the open requests are dropped, which cancels them.
 //!
-//! An unreadable request ends the stream after all earlier requests are answered. So does a topology change after which
-//! some keys may no longer be sent to this node. Clients learn the new topology from the hello of their next Pipe.
+//! An unreadable request ends the stream after all earlier requests are answered. The stream also ends if a topology change forbids
+//! sending some keys to this node. Clients learn the new topology from the hello of their next Pipe.
 //!
 //! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations
 //! and pings are read even when the Pipe is full.
@@ -78,7 +78,7 @@ pub(super) struct Replies<S> {
     shutdown: CloseSignal,
 }
 
-/// Completes when more keyspaces or parts are excluded from this node's region than at the time of the call.
+/// Returns a future that completes when a topology change excludes another keyspace or part from this node's region.
 fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
     let (mut newest, node) = (edge.live_names().subscribe(), edge.node);
     let elsewhere = move |names: &Names| {
@@ -121,7 +121,7 @@ impl<S> Replies<S> {
         }
     }
 
-    /// The handshake has ID 0. Any other ID is that of a ping, whose reply omits the homes.
+    /// Builds the hello, which answers the handshake (ID 0) or a ping (any other ID). Only the handshake gets the routing table, `homes`.
     fn hello(&self, id: u64) -> v1::PipeReply {
         let (names, node) = (&self.edge.names(), self.edge.node);
         let region = names.node_names(node).map(|node| node.region);
@@ -155,15 +155,15 @@ impl<S> Replies<S> {
         Some(request)
     }
 
-    /// The next poll drops the request, and with it everything that it holds.
+    /// Cancels a request. The next poll of the stream drops the request and frees its resources.
     fn cancel(&mut self, id: u64) {
         if let Some(request) = self.release(id) {
             request.abort.abort();
         }
     }
 
-    /// Ends the stream because its hello is out of date. Waiting reads are cancelled, or they would
-    /// delay the end while the client's new requests stay unread.
+    /// Ends the stream because the routing in its hello is out of date. Cancels the reads that wait for changes, because they would
+    /// keep the stream open while the client's new requests stay unread.
     fn end_outdated(&mut self) {
         self.ended = true;
         let why = "a keyspace is now restricted to different regions; open a new Pipe to get the \
@@ -311,7 +311,8 @@ impl<S> Drop for Replies<S> {
     }
 }
 
-/// Marks the final status of a Pipe that has answered every request that it read.
+/// Adds the trailer that tells the client that its unanswered requests were not applied. Valid only if the Pipe has answered every
+/// request that it read.
 fn with_unanswered_not_applied(mut status: Status) -> Status {
     let (name, value) = UNANSWERED_TRAILER;
     let value = MetadataValue::from_static(value);

@@ -370,7 +370,7 @@ async fn distinct_items_are_counted_at_every_level() {
         let mut read = get("visitors", b"home");
         read.options = at(level);
         let found = kv.get(read).await.unwrap().into_inner().content;
-        // The estimate is usually exact for so few items, and it is for these.
+        // The count is an estimate, but it is exact for these few items.
         assert_eq!(found, Some(Content::Total(expected)));
     }
     for request in [
@@ -524,7 +524,7 @@ async fn sort_keys_are_scanned_in_order_by_prefix() {
 }
 
 #[tokio::test]
-async fn a_batch_answers_in_order_and_stays_within_one_message() {
+async fn batch_get_returns_rows_in_request_order_and_rejects_oversized_batches() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     kv.put(put(b"a", b"1")).await.unwrap();

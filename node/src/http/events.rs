@@ -74,7 +74,7 @@ pub(super) async fn follow(
             ))
         }
     };
-    // A browser remembers the delay across connections, so an earlier permanent error may have changed it.
+    // Reset the reconnection delay. A browser remembers it across connections, and an earlier permanent error may have raised it.
     let first = format!("retry: {RECONNECT_MS}\n{first}");
     let events = stream::iter([first]).chain(stream::unfold(request, next));
     response(Body::from_stream(events.map(Ok::<_, Infallible>)))

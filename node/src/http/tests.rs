@@ -310,7 +310,7 @@ async fn events(address: SocketAddr, path: &str, last_id: &str, until: &str) -> 
 }
 
 #[tokio::test]
-async fn events_resume_after_the_last_id_and_end_with_a_reason() {
+async fn event_stream_resumes_after_the_last_event_id_and_reports_why_it_ends() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     let path = "/v1/changes/profiles?key_prefix=a+%C3%A4&from=rows";
@@ -463,7 +463,7 @@ async fn guard_rejects_clients_on_a_connection_that_is_reserved_for_probes() {
 }
 
 #[tokio::test]
-async fn a_row_that_the_caller_has_is_not_sent_again() {
+async fn get_omits_the_value_if_the_caller_has_the_current_etag() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     let post = async |call: &str, request: Value| -> Value {

@@ -71,7 +71,7 @@ pub enum HelloError {
         /// This node's topology epoch.
         ours: u64,
     },
-    /// One of the nodes uses the cluster's configuration, and the layout of the other node's topology is not a prefix of it.
+    /// One node uses the cluster's configuration, and the other node's topology has different nodes or keyspaces, or another order.
     #[error(
         "one of the two nodes uses the cluster's configuration, but the other node's topology \
          file lists different keyspaces or nodes, or lists them in a different order; a node \
@@ -137,13 +137,13 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
     }
 }
 
-/// Two topology files must be equal. A configuration also matches a file or an older configuration whose layout is a prefix of its
-/// own.
+/// Checks that the peer's topology is compatible with this node's. Two topology files must be equal. A configuration also accepts a
+/// file or an older configuration whose [layout](Names::layout) is a prefix of the configuration's layout.
 fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), HelloError> {
     let (ours, theirs) = (names.layout(), &hello.layout[..]);
     let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
     let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
-    // A topology file gives a node that has left and rejoined its original number.
+    // A node that left and rejoined has a new number, but its topology file still gives it the original number.
     let is_renumbered = names.version() == 0
         && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
     if (are_ahead || are_behind) && !is_renumbered && !is_superseded(names, me, hello) {
@@ -172,7 +172,7 @@ pub(crate) fn has_left(node: NodeId, hello: &PeerHello) -> Option<Arc<Configurat
     (theirs.topology.former.contains_key(&node) && !is_leaving).then(|| Arc::new(theirs))
 }
 
-/// Whether this node or the peer was removed without learning of it, and uses a number that a new node has since been given.
+/// Whether this node or the peer was removed without learning of it, and still uses a number that now belongs to a new node.
 fn is_superseded(names: &Names, me: NodeId, hello: &PeerHello) -> bool {
     if names.version() > 0 && hello.topology_epoch == names.epoch() {
         return false;
@@ -250,7 +250,7 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// Returns the caller's number if it is the member of this cluster that its request names.
+    /// Returns the caller's node number if the caller is a member of this cluster, and is the node that it claims to be.
     fn admit(&self, shown: Credentials, cluster_id: &str, node: &str) -> Option<NodeId> {
         let names = self.edge.names();
         let (shown, node) = (shown.current(&names), names.node(node)?);

@@ -124,7 +124,8 @@ impl Link {
         let (mut said, mut by_file) = ([String::new(), String::new()], true);
         loop {
             if !self.both_take_part() {
-                // A link outlives a rollback for a short time. It must not reach a new node at the same address.
+                // This task continues briefly after a rollback has removed either node. Do not reconnect, because a new node may
+                // have the peer's address.
                 tokio::time::sleep(RECONNECT_PAUSE_MIN).await;
                 continue;
             }
@@ -136,7 +137,8 @@ impl Link {
                 .unwrap_or(&self.address);
             let (mut stood, began) = (false, Instant::now());
             let broken = self.keep(address, &mut stood).await;
-            // A removed node completes the handshake with a new node that has its name, and then disconnects. Treat that as a rejection.
+            // If this node has taken the name of a removed node, the peer may complete the handshake and then disconnect. Count a
+            // link that the peer ends this quickly as rejected.
             stood &= !matches!(broken, LinkError::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
             let why = broken.to_string();
             // Log each reason only once, because a peer can be down for hours.
@@ -259,8 +261,9 @@ impl Link {
     fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
         let names = self.names.get();
         let checked = check_hello(&names, self.me, theirs);
-        // Another node may now have this node's name. If this node has no data, it is that new node and restarts with the configuration.
-        // If it has data, it has left the cluster.
+        // The peer's configuration may say that this node has left, and that a new node has its name. A node with data is the one
+        // that left, so it adopts that configuration here. A node without data is the new node, and restarts with the configuration
+        // instead.
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
             && !self.edge.as_ref().is_some_and(|edge| edge.is_unused())

@@ -20,7 +20,7 @@ pub(super) struct Parcel {
     pub(super) frame: PeerFrame,
     /// The message's kind.
     pub(super) kind: &'static str,
-    /// Its encoded length, plus the estimated size of `request_ids`.
+    /// The encoded length of the frame, plus the estimated size of `request_ids`.
     pub(super) bytes: usize,
     /// The request IDs that were taken out of the message, and are not encoded yet.
     pub(super) request_ids: Option<QueuedRequestIds>,
@@ -92,8 +92,8 @@ impl Outbox {
         inner.stream
     }
 
-    /// Returns when the link of a stream is down. After [`Outbox::finish`], that means that the peer has read the whole stream, unless
-    /// the connection broke.
+    /// Returns when this stream has been closed or replaced. After [`Outbox::finish`], the peer has then read the whole stream,
+    /// unless the connection broke.
     pub(super) async fn closed(&self, stream: u64) {
         loop {
             // Created before the check, so that a change after the check is not missed.
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_outbox_drops_and_a_new_stream_starts_empty() {
+    async fn a_closed_outbox_drops_messages_and_a_new_stream_starts_empty() {
         let outbox = Outbox::default();
         assert!(!outbox.push(parcel(1)));
         let first = outbox.open();

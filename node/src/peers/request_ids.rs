@@ -1,4 +1,4 @@
-//! Sends the request IDs of strong values as differences (see [`RequestIdEncoder`]).
+//! Sends the table of request IDs in a strong value as a difference from an earlier table (see [`RequestIdEncoder`]).
 //!
 //! The table is taken out of a message before the message is queued, and is encoded only when the connection takes the message from
 //! the queue. A message that the queue drops therefore never becomes the base of a difference.

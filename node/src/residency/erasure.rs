@@ -1,8 +1,8 @@
 //! Erases a restricted keyspace from the files of a node that held the keyspace before it moved to other regions.
 //!
-//! The core deletes the keyspace's records, but the storage engine keeps deleted values in its files. The core also leaves empty records
-//! of log positions behind, which serve as markers: they survive restarts, and a residency statement counts them. The markers are
-//! deleted only after the files are clean, so `hansa residency verify` succeeds only from then on.
+//! The core deletes the keyspace's records, but the storage engine keeps deleted values in its files. The core also leaves an empty
+//! record for each log position. These *markers* show that an erasure is pending: they survive restarts, and a residency statement
+//! counts them. They are deleted only after the files are clean, so `hansa residency verify` fails until then.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -92,7 +92,7 @@ impl Eraser {
         Ok(())
     }
 
-    /// The keyspaces that must not be here and of which only markers are left, with the keys of those markers.
+    /// Returns each keyspace that is not allowed in this region and has no records left except markers, with the keys of its markers.
     fn due(&self, view: &dyn View) -> Result<Vec<(KeyspaceId, Vec<Bytes>)>, StoreError> {
         let (names, mut due) = (self.names.get(), Vec::new());
         // A rollback could bring a keyspace back.
@@ -111,7 +111,7 @@ impl Eraser {
     }
 }
 
-/// The keys of a keyspace's records of log positions; none if any of these records is not empty.
+/// Returns the keys of a keyspace's markers. The list is empty if any record of a log position still has content.
 fn markers(view: &dyn View, keyspace: KeyspaceId) -> Result<Vec<Bytes>, StoreError> {
     let from = [layout::LOGS, &keyspace.0.to_be_bytes()].concat();
     let (empty, mut keys) = (Encoder::record().finish(), Vec::new());
@@ -184,7 +184,7 @@ mod tests {
         match fs::read_dir(path) {
             Ok(mut entries) => entries.any(|it| holds_secret(&it.unwrap().path())),
             Err(_) => {
-                // The secret is written early, and a new journal is 64 MB of zeros.
+                // Search only the start of the file. The secret is written early, and a new journal is 64 MB of zeros.
                 let bytes = fs::read(path).unwrap_or_default();
                 bytes
                     .windows(SECRET.len())
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn markers_stay_in_an_allowed_region_and_while_rows_remain() {
+    fn eraser_keeps_markers_if_the_region_is_allowed_or_rows_remain() {
         let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
         let key = row(RESTRICTED, b"de/ada").as_bytes().clone();
         write(&*store, Family::Data, &key, Some(SECRET));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_values_leave_the_tables_and_the_journal() {
+    fn eraser_removes_deleted_values_from_the_tables_and_the_journal() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(Engine::Fjall, dir.path(), Options::default()).unwrap();
         let key = |keyspace, key: &[u8]| row(keyspace, key).as_bytes().clone();

@@ -9,7 +9,7 @@
 //! - `admin/backup.rs`: reading shards for a backup, and merging them back in.
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
 //! - `admin/compact.rs`: starting a compaction and reporting its progress.
-//! - `admin/healing.rs`: waiting until the node may give up damaged shards.
+//! - `admin/healing.rs`: waiting until the node may discard damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
 //! - `admin/lost.rs`: reporting keyspaces that lost their only voting replica.
 //! - `admin/trips.rs`: round-trip times between other regions.

@@ -48,7 +48,7 @@ use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::wire::{self, Options, Target};
 
-/// The part of an [`Edge`] that reads and writes of rows use.
+/// The part of an [`Edge`] that serves reads and writes.
 pub(super) struct KvState {
     /// The levels of requests that do not specify one.
     defaults: DefaultLevels,
@@ -91,7 +91,7 @@ impl Edge {
         &self.kv.hot
     }
 
-    /// The header of a reply that reached this level.
+    /// Builds the header of a reply that achieved this consistency level.
     fn header_at(&self, level: v1::Level, reply: &unstable::Reply) -> v1::ReplyHeader {
         let (context, hlc) = (&reply.context, reply.hlc);
         wire::header(
@@ -451,7 +451,7 @@ impl Batch {
     }
 }
 
-/// The fencing number of a reply about the write with this etag, or 0 if there is none.
+/// Returns the fencing number in an etag. Returns 0 if the etag has none, or if the level is not strong.
 fn fence(level: Level, etag: &[u8]) -> u64 {
     fence_of(etag)
         .filter(|_| level == Level::Strong)

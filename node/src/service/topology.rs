@@ -353,7 +353,8 @@ impl Edge {
 
     /// Collects the facts that decide which node numbers can be reused.
     fn reuse(&self, names: &Names) -> Reuse {
-        // A stage that a member has completed also proves that it knows a version, even while that member is down.
+        // A member that has completed a rebalancing stage knows that stage's version. This record is available even while the
+        // member is down.
         let known_to = |node: NodeId| {
             let reported = self
                 .heard()
@@ -413,7 +414,8 @@ impl Edge {
                 given_up: given_up.clone(),
                 max_rate,
             };
-            // The names have the version of an applied topology, and may be newer than `known`.
+            // Once a topology has been applied, `before` has the configuration's version and may be newer than `known`. Until then,
+            // use the version of `known`.
             let unapplied = known.filter(|it| !it.is_applied());
             let after = unapplied.map_or(before.version(), |it| it.version);
             turn.propose(after, change).await?;

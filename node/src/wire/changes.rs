@@ -64,7 +64,7 @@ impl ServedPage {
             again: page.again,
             lost: page.lost.into_iter().map(lost).collect(),
             seen: page.seen.to_record(),
-            // Rounded up: the bound must hold.
+            // Round up, because the staleness is an upper bound.
             staleness_ms: self.staleness.map(|it| it.as_millis() as u64 + 1),
             waits_for: self.waits_for.iter().map(|it| it.0.into()).collect(),
         }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_from_a_neighbor_keeps_its_stage() {
+    fn a_page_from_a_peer_keeps_its_rebalancing_stage() {
         holds_unless(DiskMutant::StageDropped, || {
             let mut sent = page(&mut StdRng::seed_from_u64(1));
             sent.cursor.times.set_stage(3);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_a_stage_keeps_the_requested_stage_unless_it_moved_back() {
+    fn a_page_without_a_rebalancing_stage_gets_the_requested_stage_unless_its_cursor_moved_back() {
         for (again, expected) in [(false, 9), (true, 0)] {
             let released = v1::PeerPage {
                 stage: None,

@@ -307,7 +307,7 @@ pub(super) fn found_from(found: Option<v1::ForwardedFound>) -> Read<Found> {
 fn receipt_to(receipt: &Receipt) -> v1::ForwardedReceipt {
     let regions = |regions: &[RegionId]| regions.iter().map(|r| u32::from(r.0)).collect();
     v1::ForwardedReceipt {
-        // Rounded up: the bound must hold.
+        // Round up, because the staleness is an upper bound.
         staleness_us: receipt
             .staleness
             .map(|age| age.as_nanos().div_ceil(1000) as u64),

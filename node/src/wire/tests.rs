@@ -858,7 +858,7 @@ fn decoding_a_damaged_message_never_panics() {
 }
 
 #[test]
-fn required_fields_are_named() {
+fn decoding_error_names_the_missing_or_invalid_field() {
     let mut wire = encode_envelope(envelope(Message::StartAsk));
     wire.message = None;
     let error = decode_envelope(wire).unwrap_err();
@@ -919,7 +919,7 @@ fn options_have_defaults() {
 }
 
 #[test]
-fn options_out_of_bounds_name_their_field() {
+fn error_for_an_out_of_range_option_names_the_field() {
     let level = |level: i32| refused(move |o| o.level = level);
     assert_eq!(level(99), ("options.level", "INVALID"));
     let bounded = level(v1::Level::Bounded.into());
@@ -963,7 +963,7 @@ fn options_out_of_bounds_name_their_field() {
 }
 
 #[test]
-fn a_retry_names_the_first_attempt() {
+fn a_retry_carries_the_node_and_level_of_its_first_attempt() {
     let options = taken(|o| {
         o.request_id = Some(v1::RequestId {
             attempt: 1,
@@ -1032,7 +1032,7 @@ fn unusable_tokens_are_rejected_with_a_specific_reason() {
 }
 
 #[test]
-fn the_smaller_deadline_wins_and_leaves_time_to_answer() {
+fn time_budget_is_the_smaller_of_the_deadline_and_the_shortened_transport_timeout() {
     let ms = Duration::from_millis;
     assert_eq!(budget(0, None), Ok(ms(5000)));
     assert_eq!(budget(100, Some(ms(1000))), Ok(ms(100)));
@@ -1110,7 +1110,7 @@ fn rows_are_checked_against_the_keyspace() {
             .field,
         "value"
     );
-    // A state's stored form is what the messages carry: a change of it changes the wire.
+    // Peer messages carry states in their stored form, so a change of that form also changes the wire format.
     assert_eq!(state().to_record()[0], 1);
 }
 

@@ -26,7 +26,7 @@ impl Wish {
     }
 }
 
-/// The consistency fields of `Options`, which describes them.
+/// The consistency that a request selects. `Options` documents the fields.
 pub(super) struct RequestedConsistency {
     pub(super) level: Level,
     pub(super) max_staleness: Option<Duration>,

@@ -18,7 +18,7 @@ fn atomic(keyspace: &str, changes: &[(&str, Change)]) -> v1::AtomicRequest {
     }
 }
 
-/// All rows of the partition key: sort key, then element, value or total.
+/// Returns the rows of the partition key `anna`, each as its sort key and its element, value or total.
 async fn rows(kv: &mut KvClient<Channel>, keyspace: &str) -> Vec<(String, String)> {
     let request = v1::ScanRequest {
         keyspace: keyspace.to_owned(),
@@ -47,7 +47,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn rows_of_every_type_change_together() {
+async fn atomic_write_changes_several_registers_counters_or_set_elements() {
     let node = run(ALONE).await;
     let mut kv = node.kv().await;
     let first = [("cash", Put("90".into())), ("debt", Put("10".into()))];
@@ -71,7 +71,7 @@ async fn rows_of_every_type_change_together() {
     let expected = pairs(&[("LUB", "-5"), ("VIS", "5")]);
     assert_eq!(rows(&mut kv, "stock").await, expected);
 
-    // Elements of one set and of another one.
+    // One write can change several elements of a set, or move an element between two sets.
     let added = [("now", Add("tea".into())), ("now", Add("oak".into()))];
     kv.atomic(atomic("carts", &added)).await.unwrap();
     let later = [("now", Remove("tea".into())), ("later", Add("tea".into()))];

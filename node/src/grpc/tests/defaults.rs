@@ -74,7 +74,7 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
     }
 }
 
-/// A clock value that is certainly later than the last change of the level. Other nodes may be ahead by a second.
+/// Waits until the clock has passed the last change of the default level by more than the maximum clock skew, and returns its value.
 async fn after_all(node: &Running) -> u64 {
     while node.edge.hlc() <= node.edge.default_levels().since(KeyspaceId(0)) {
         tokio::time::sleep(Duration::from_millis(20)).await;

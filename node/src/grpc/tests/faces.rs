@@ -42,7 +42,7 @@ async fn health_is_reported_for_each_level() {
 }
 
 #[tokio::test]
-async fn a_node_without_its_peers_does_not_serve_strong() {
+async fn a_node_without_its_peers_does_not_serve_level_strong() {
     let node = run(crate::settings::TOPOLOGY_EXAMPLE).await;
     let status = node.edge.driver.status();
     let levels = health::levels(&status, &node.edge.driver.condition(), true);
@@ -58,7 +58,7 @@ async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let mut driver = node.edge.driver.clone();
     driver.link_up(NodeId(1));
     node.edge.metrics.link(NodeId(1), true);
-    // There are no requests. The node writes only the clock bound for its heartbeats.
+    // No client sends requests, so the node writes only the upper bound of its clock, which its heartbeats require.
     let durable = async {
         while node.edge.metrics.groups() < 4 {
             assert!(node.edge.disk_answers());
@@ -182,7 +182,7 @@ async fn admin_reports_status_topology_and_digests() {
 }
 
 #[tokio::test]
-async fn digests_are_computed_one_after_the_other_and_in_bounded_time() {
+async fn digest_request_waits_for_a_running_digest_only_until_its_deadline() {
     let node = run(ALONE).await;
     let mut admin = AdminClient::new(channel(node.clients).await);
     let turn = node.edge.digest_turn().lock().await;
@@ -218,7 +218,7 @@ impl admin::Links for Cables {
 }
 
 #[tokio::test]
-async fn a_demo_serves_links_and_nothing_else() {
+async fn demo_admin_service_serves_only_link_changes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let cables = Arc::new(Cables::default());

@@ -41,7 +41,7 @@ async fn value_of_the_maximum_size_can_be_written_and_read() {
     kv.compare_and_set(request).await.unwrap();
 }
 
-/// Sends valid requests, an oversized request, and another valid request if the stream survives.
+/// Sends valid requests, an oversized request and another valid request on one Pipe. Returns the replies and the final error, if any.
 async fn send_oversized_among_valid(bytes: usize) -> (Vec<(u64, Body)>, Option<Status>) {
     let node = run(ALONE).await;
     let (sender, asked) = mpsc::channel(64);
@@ -113,7 +113,7 @@ async fn oversized_opaque_fields_are_rejected_before_they_are_forwarded() {
 }
 
 #[tokio::test]
-async fn batches_hold_a_bounded_number_of_values_and_wait_within_their_deadline() {
+async fn batch_get_waits_for_read_capacity_only_until_its_deadline() {
     let node = run(ALONE).await;
     let batch = |keys: usize| v1::BatchGetRequest {
         keyspace: "profiles".to_owned(),

@@ -128,7 +128,7 @@ async fn link_with_a_mismatched_handshake_is_rejected_with_the_reason() {
 }
 
 #[tokio::test]
-async fn message_with_another_sender_ends_the_link() {
+async fn link_ends_if_a_message_names_another_node_as_its_sender() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();

@@ -1,16 +1,16 @@
-// Throughput and latency of each level, worked out from two looks at /metrics.
+// Throughput and latency of each consistency level, computed from the difference between two scrapes of /metrics.
 import { fill, row, shape, time } from "./view.js";
 
 const LEVELS = ["eventual", "session", "bounded", "sla", "strong"];
-/** Looks at /metrics are kept for so long, seconds. */
+/** How long scrapes of /metrics are kept, in seconds. */
 const KEPT = 120;
-/** Figures are those of so many seconds. */
+/** The period over which rates and latencies are computed, in seconds. */
 const WINDOW = 10;
 
-/** Earlier looks, oldest first: `{ at, levels }`. */
+/** The retained scrapes, oldest first, as `{ at, levels }`. */
 const looks = [];
 
-/** Sums by level: requests, refusals, and how many took at most so long. */
+/** Sums the requests, the errors and the latency histogram of each level. */
 function count(samples) {
   const levels = {};
   const of = (name) => (levels[name] ??= { all: 0, refused: 0, within: new Map() });
@@ -28,7 +28,7 @@ function count(samples) {
   return levels;
 }
 
-/** The time that this part of all requests took at most, milliseconds; inside a bucket they are taken to be spread evenly. */
+/** Returns a quantile of the latency between two scrapes, in milliseconds. Interpolates linearly within a histogram bucket. */
 function quantile(part, now, before) {
   const bounds = [...now.within.keys()].sort((a, b) => a - b);
   const until = (bound) => now.within.get(bound) - (before?.within.get(bound) ?? 0);
@@ -46,7 +46,7 @@ function quantile(part, now, before) {
   return undefined;
 }
 
-/** Requests a second between each two looks, as a line. */
+/** Draws a sparkline of a level's requests per second. */
 function spark(level) {
   const each = looks.slice(1).map((look, at) => {
     const before = looks[at];
@@ -58,7 +58,7 @@ function spark(level) {
   return shape("svg", frame, shape("polyline", { points: points.join(" ") }));
 }
 
-/** Shows what every level did lately. */
+/** Shows the recent throughput, latency and error rate of each level. */
 export function figures(samples) {
   const at = performance.now() / 1000;
   const levels = count(samples);

@@ -299,16 +299,18 @@ impl Edge {
         let merge = Command::Merge(row.clone(), cluster, state);
         self.ask(plain(merge, Level::Eventual, further, deadline))
             .await?;
-        // With several replicas per region, the write may be acknowledged before every replica in a quorum has applied it.
+        // The strong read below can be skipped only with one replica per region. With several, the write may be acknowledged before
+        // every replica in a quorum has applied it.
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
             return Ok(());
         }
-        // A later condition must see the row even under a reserved ballot. A strong read absorbs the row under a new ballot.
+        // A later conditional write must see the row, even if it uses a reserved ballot and skips the prepare phase. A strong read
+        // ensures this, because it absorbs the row under a new ballot.
         let absorbed: Result<Reply, Failure> = self
             .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
             .await;
         match absorbed {
-            // The row was absorbed. Only its value cannot be returned.
+            // The read absorbed the row. It failed only because the counter's total overflows.
             Err(failure) if failure.reason == Reason::Overflow.name() => Ok(()),
             other => other.map(drop),
         }
@@ -326,7 +328,7 @@ fn scan_first_row(shard: ShardId, deadline: Duration) -> Request {
     plain(scan, Level::Eventual, 0, deadline)
 }
 
-/// Marks the failure of one row as a failure of a request whose other rows may have been written.
+/// Marks a row's failure as possibly applied, because the request may have written other rows.
 fn partly_applied(mut failure: Failure) -> Failure {
     failure.applied = Applied::Maybe;
     failure

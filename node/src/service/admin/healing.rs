@@ -1,14 +1,15 @@
-//! Decides when a running node may give up damaged shards.
+//! Decides when a running node may discard its damaged shards in order to heal.
 //!
-//! The node then recovers as after a data loss. It cannot vote until every other replica has responded, and if too many replicas lose
-//! their votes at once, none can recover. It therefore makes its peers verify their files, and waits until all of this holds:
+//! The node then recovers as after a data loss. It cannot vote until every other replica has responded, and if too many replicas
+//! lose their votes at once, none can recover. The node therefore makes its peers verify their files, and waits for these
+//! conditions:
 //!
-//! - Every peer that shares a shard with it votes, and has no damage except in rows.
-//! - Each shard that it gives up is intact on one of these peers.
-//! - Its disk has room for the copies that healing makes.
+//! - Every peer that shares a shard with the node is voting, and has no damage other than damaged rows.
+//! - Each shard that the node discards is intact on one of these peers.
+//! - The node's disk has space for the copies that healing makes.
 //!
-//! Two damaged nodes exclude each other. Each announces its intent in its report before it queries its peers, and withdraws for a
-//! random time if a peer has announced the same. At least one of two concurrent nodes sees the other's intent.
+//! Two damaged nodes must not heal at the same time. Each announces its intent in its report before it queries its peers, so at
+//! least one of them sees the other's intent. A node that sees such an intent withdraws for a random time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -59,7 +60,7 @@ fn needs(names: &Names, node: NodeId, peer: NodeId) -> bool {
     names.under_way().is_some() || topology.shards().any(is_shared)
 }
 
-/// Describes the peers that prevent a node from giving up these shards. A peer of an older version does not report its files.
+/// Describes the peers that prevent a node from discarding these shards. A peer of an older version does not report its files.
 fn obstacles(
     topology: &Topology,
     shards: &BTreeSet<ShardId>,
@@ -94,7 +95,7 @@ fn obstacles(
 }
 
 impl Edge {
-    /// The state of this node's files for a peer. Makes the scrub verify them unless it has recently done so.
+    /// Reports the state of this node's files to a peer. Makes the scrub verify the files unless it has recently done so.
     pub(crate) fn file_check(&self) -> v1::FileCheck {
         let verdict = self.metrics.verification.recent_verdict();
         let damaged = verdict.iter().flat_map(|it| &it.damaged_rows);
@@ -106,8 +107,8 @@ impl Edge {
         }
     }
 
-    /// Returns whether this node may heal now, giving up these shards. If so, it must restart, because its peers wait for it. If not,
-    /// the call returns when it is time for another attempt.
+    /// Returns whether this node may discard these shards and heal now. After `true`, the node must restart, because its peers wait
+    /// for it. Before it returns `false`, the call sleeps until the next attempt is due.
     pub(crate) async fn try_to_take_healing_turn(
         &self,
         shards: &BTreeSet<ShardId>,

@@ -28,7 +28,7 @@ pub(crate) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Le
     levels
 }
 
-/// Whether the end of the current stage will remove the node. It rejects writes then.
+/// Whether the node is in the last rebalancing stage of its removal, in which it rejects writes.
 fn is_leaving(status: &Status) -> bool {
     status.configuration.as_ref().is_some_and(|it| {
         let stage = it.moves.under_way.as_ref().map(|it| it.stage);

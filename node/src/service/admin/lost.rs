@@ -59,7 +59,7 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
     counts.into_iter().map(lost).collect()
 }
 
-/// Whether the change from `names` to `next` starts to move a shard of a keyspace of which `node` is the only voter.
+/// Whether the change from `names` to `next` starts to move a shard of `keyspace` whose only voter is `node`.
 fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: KeyspaceId) -> bool {
     // Rebalancing that is in progress must remain free to finish or to be rolled back.
     if names.under_way().is_some() {

@@ -39,7 +39,7 @@ impl Edge {
         if !token.is_empty() && !position_of(token, &prefix).is_some_and(|it| clear.resume_at(it)) {
             return Err(Failure::page_token());
         }
-        // The second half of the time is reserved for the page that is in progress.
+        // Start new pages only in the first half of the remaining time, so that the last page can finish before the deadline.
         let pause_at = now.monotonic + options.deadline.saturating_sub(now.monotonic) / 2;
         while clear.position().is_some() {
             if let Err(cause) = self.clear_page(&mut clear).await {

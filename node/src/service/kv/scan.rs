@@ -174,7 +174,8 @@ impl Edge {
             let mut rows = self.visible_rows(target, query, stored, options).await?;
             if query.select == RangeSelect::PartitionKeys {
                 rows.dedup_by(|row, before| row.key == before.key);
-                // The rest of the last partition is skipped. Small partitions make the next read longer, and large ones make it shorter.
+                // Skip the rest of the last partition. Then size the next read: small partitions make it longer, and large ones
+                // make it shorter.
                 if let Some(last) = rows.last() {
                     let first = target.any_row(&last.key, b"", None)?;
                     let partition = KeyRange::sort_keys(&first, b"", UNBOUNDED);
@@ -199,7 +200,8 @@ impl Edge {
                 None => Position::start_of(query, index + 1, remaining),
             };
             let ends_early = match query.select {
-                // These may need many reads. A page that ends early keeps their progress, which a missed deadline would lose.
+                // These queries may need many reads. End the page after half of the time, because a missed deadline would lose all
+                // progress.
                 RangeSelect::Count | RangeSelect::PartitionKeys => {
                     self.driver.monotonic() >= halfway
                 }
@@ -240,7 +242,7 @@ impl Edge {
         scan: Scan,
         options: &Options,
     ) -> Result<(Vec<ScannedRow>, Option<Bytes>), Failure> {
-        // Later reads show at least what earlier ones showed.
+        // Pass on the session context, so that each read sees at least what the earlier reads saw.
         let seen = page
             .sum
             .as_ref()
@@ -298,7 +300,7 @@ impl Edge {
 }
 
 impl Page {
-    /// Adds the selected parts of some rows. They came from `items` stored rows with a size of `bytes`.
+    /// Adds the selected fields of `rows` to the page. `items` and `bytes` are the count and size of the stored rows that they came from.
     fn add(&mut self, select: RangeSelect, rows: Vec<v1::ScanRow>, items: usize, bytes: usize) {
         let (items, bytes) = match select {
             RangeSelect::Count => (0, 0),

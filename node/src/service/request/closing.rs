@@ -36,7 +36,7 @@ impl Streams {
         }
     }
 
-    /// Asks all current and future streams to end, and returns when none is open. The caller bounds the time.
+    /// Signals all current and future streams to end, and returns when none is open. The caller must apply a timeout.
     pub(crate) async fn close(&self) {
         self.0.send_replace(true);
         self.0.closed().await;
@@ -58,7 +58,7 @@ impl Future for CloseSignal {
 }
 
 impl Edge {
-    /// Returns when all requests from clients and peers have been answered. The caller bounds the time.
+    /// Returns when all requests from clients and peers have been answered. The caller must apply a timeout.
     pub(crate) async fn requests_finished(&self) {
         while self.driver.flush().await
             && (self.driver.status().open_requests > 0

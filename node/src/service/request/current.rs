@@ -1,7 +1,8 @@
 //! Adds the row's current value to the error of a failed compare-and-set.
 //!
-//! The core reports only the version that the condition found. It has logged that version before it replies, so an eventual read
-//! almost always shows it, or a later strong write, without a round trip between regions. Otherwise a strong read follows.
+//! The core reports only the version that the condition found. The core logs that version before it replies, so an eventual read
+//! almost always returns that version or a later strong write, without a round trip between regions. If it does not, a strong read
+//! follows.
 //!
 //! A compare-and-set requires the permission to get its row, and has passed the residency check. The reads take the same path as a
 //! client's get, which decrypts the value and selects the register of a bundle.

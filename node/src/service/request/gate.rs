@@ -43,7 +43,8 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Security/Erase", "erase", Verb::Erase),
 ];
 
-/// This call admits a node by its certificate before any topology includes that node, so its handler consults the table itself.
+/// The path of `Cluster.Join`. Its handler does the authorization, because a joining node is admitted by its certificate before any
+/// topology includes it.
 pub(crate) const JOIN: &str = "/hansa.v1.Cluster/Join";
 
 impl Edge {
@@ -116,7 +117,7 @@ impl Edge {
             .inspect_err(|it| self.count(asker, did, keyspace, it.reason))
     }
 
-    /// Whether a report for operators may name a row. The caller must be allowed to get the row.
+    /// Whether a report may show this key to the caller, which requires the permission to get the row.
     pub(in crate::service) fn shows(&self, asker: &Asker, keyspace: &str, key: &[u8]) -> bool {
         let names = self.names();
         let known = names.keyspace(keyspace);

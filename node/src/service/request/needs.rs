@@ -36,7 +36,7 @@ pub(super) fn each_need<E>(
             "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
             "session" => Some(GrantLevel::Session),
             "strong" => Some(GrantLevel::Strong),
-            // Either the preferences give the levels, or the request is rejected later.
+            // The request either has ranked preferences, whose levels are checked separately, or is rejected later.
             _ => None,
         };
         each(Need { verb, rows, level })?;

@@ -40,8 +40,8 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
 impl Edge {
     /// Serves `POST /v1/kv/request_id`: returns an ID for one write.
     ///
-    /// The ID has its own session, so concurrent writes cannot overtake it. Its clock value is current and names this node, so the
-    /// write depends neither on another node nor on records that a restart has lost.
+    /// The ID has its own session, so concurrent writes cannot overtake it. Its clock value is current and identifies this node.
+    /// The write therefore needs no other node, and no deduplication record from before a restart.
     ///
     /// The call requires no permission: it reveals only the node's clock, which every error reports too.
     pub(crate) fn new_request_id(&self) -> Result<v1::RequestId, Failure> {
@@ -71,7 +71,7 @@ impl Edge {
             return Ok(());
         };
         check_complete(id)?;
-        // A counter or a Unix time would count as a very old ID, whose outcome is unknown.
+        // Reject a counter or a Unix time in this field. It would look like a very old ID, whose outcome is unknown.
         if id.issued_hlc < Hlc::from_ms(self.driver.now().wall_ms / 2).0 {
             return Err(not_issued("the value is not a server clock value"));
         }
@@ -83,7 +83,7 @@ impl Edge {
             issuer if usize::from(issuer.0) < names.nodes().len() => issuer,
             // The row itself remembers strong writes, so the node does not matter.
             _ if is_strong => self.node,
-            // The issuer may have just joined, and may have applied the write. Removed nodes keep their numbers.
+            // An unknown issuer cannot be a removed node, whose number stays listed. It may be a new node that has applied the write.
             _ => {
                 return Err(not_issued(
                     "the value was not issued by a node that this node knows; if this is a retry, send it to the node \

@@ -188,7 +188,7 @@ impl Edge {
                     .iter_mut()
                     .filter_map(|it| it.change.as_mut());
                 let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
-                // A damaged value must use up its tries, or it would make every later pull fail.
+                // Count the deliveries as tries even if a value is damaged. Otherwise that value would make every later pull fail.
                 if outcome
                     .as_ref()
                     .err()
@@ -325,7 +325,7 @@ impl Edge {
         Ok(values)
     }
 
-    /// The subject's current key, or `None` if the subject was erased. A stored value that names another key was erased too.
+    /// Returns the subject's current key, or `None` if the subject was erased. A stored value with another key ID predates an erasure.
     async fn key_to_read(
         &self,
         keys: KeyspaceId,

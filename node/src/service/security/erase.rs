@@ -82,8 +82,8 @@ impl Edge {
         own.map(|(_, it)| it.name.clone()).collect()
     }
 
-    /// Ensures that local reads return the same row as a majority. A strong read stores its result durably in the coordinator's
-    /// replica before it replies, but this function verifies that.
+    /// Ensures that a local read of the row returns the same value as a majority. A strong read should achieve this, because it
+    /// stores its result in the local replica before it replies. An eventual read then verifies the result.
     async fn catch_up(&self, row: Row, deadline: Duration) -> Result<(), Failure> {
         let read = |level| -> Request { plain(Command::Get(row.clone()), level, 0, deadline) };
         let decided = self.ask(read(Level::Strong)).await?.answer;
@@ -127,8 +127,8 @@ impl Edge {
         let page = self.scan_stored(scan, within).await?;
         (reply.rows_deleted, reply.next_page_token) =
             (page.rows.len() as u32, page.next_page_token);
-        // Avoid a strong delete if possible. It would override new writes after the erasure in regions that have not seen the
-        // delete.
+        // Avoid a strong delete if possible. It would override writes that are made after the erasure in regions that have not seen
+        // the delete yet.
         let level = match self.target(&request.keyspace)?.is_strong_only() {
             true => v1::Level::Strong,
             false => v1::Level::Eventual,

@@ -44,7 +44,8 @@ impl Document for Rules {
         edge.security.access.take(self)
     }
 
-    /// A replica with a new disk may have no rules or outdated rules. A node without rules to compare must read from a majority.
+    /// A replica with a new disk may have no rules or outdated rules. A node that lacks rules cannot detect this, so it must read
+    /// from a majority.
     fn accepts_single_replica_read(&self, edge: &Edge) -> bool {
         self.version > 0 && !edge.lacks_rules()
     }
@@ -83,8 +84,8 @@ impl Edge {
         }
     }
 
-    /// Reads the newest rules from a majority, applies them and saves them to disk. The staleness of a local read cannot replace
-    /// this, because it grows while any one region is unreachable.
+    /// Reads the newest rules from a majority, applies them and saves them to disk. A local read with a staleness bound would not
+    /// work, because its staleness grows while any one region is unreachable.
     async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
         let began = self.driver.monotonic();
         let (found, _) = self

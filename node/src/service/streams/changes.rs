@@ -84,7 +84,7 @@ struct ChangesQuery {
     current_only: bool,
     /// Whether to return the changes as they were logged.
     is_log: bool,
-    /// The time limits for waiting for a change, for this node to catch up with the cursor, and for the whole call.
+    /// The three deadlines: for a change to arrive, for this node to catch up with the cursor, and for the whole call.
     waits_until: Instant,
     covered_by: Instant,
     deadline: Instant,
@@ -209,8 +209,8 @@ impl Edge {
         }
     }
 
-    /// Returns the result of a strong read of a row, and a cursor after the log entry of that version, so that no older version
-    /// follows.
+    /// Reads a row at level strong. The returned cursor is after the log entry of that version, so the stream never continues with
+    /// an older version.
     async fn strong_row(
         &self,
         feed: &Arc<Feed>,

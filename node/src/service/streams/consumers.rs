@@ -178,7 +178,7 @@ impl Edge {
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
         let with_rows = from == Some(&Asked::Rows(true));
         let refused = match with_rows {
-            // A cursor contains a key while it lists rows, and consumers are also stored in other regions.
+            // While a cursor lists existing rows it contains a key, and the consumer's register is also stored in other regions.
             true if is_restricted => Some(
                 "a consumer of a restricted keyspace cannot start with the existing rows, \
                  because its saved position would store keys outside the allowed regions",

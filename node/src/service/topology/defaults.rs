@@ -40,7 +40,8 @@ impl Edge {
             }
             let chosen = self.change_document(change).await?;
             match self.driver.status().configuration {
-                // A new configuration may have copied the register before this change.
+                // The first configuration was created meanwhile, and may have copied the register before this change. Repeat the
+                // change there.
                 Some(_) => self.change_levels(set).await,
                 None => Ok(chosen),
             }
@@ -96,15 +97,15 @@ impl Edge {
         }
     }
 
-    /// Keeps the default levels stored in the configuration, until the future is dropped. As a result, the first node of a cluster
-    /// creates the first configuration as soon as all nodes read stored format 2.
+    /// Ensures that the configuration contains the newest default levels, until the future is dropped. As a side effect, the node
+    /// with the lowest number creates the first configuration as soon as all nodes read stored format 2.
     pub async fn keep_default_levels(self: Arc<Edge>) {
         loop {
             tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
             let is_due = match self.configuration().as_deref().and_then(levels_in) {
                 Some(Ok(decided)) if decided.version < self.default_levels().version() => true,
                 Some(Ok(decided)) => {
-                    // An earlier attempt to save them to disk may have failed.
+                    // Apply the levels again, because an earlier attempt to save them to disk may have failed.
                     self.take_over(decided).await;
                     false
                 }

@@ -150,7 +150,8 @@ impl Edge {
             self.names(),
             request.node.as_ref().map_or("", |it| &it.name),
         );
-        // The certificate of a removed node becomes valid again only when an operator adds that node by name, not by a node count.
+        // A removed node cannot rejoin on its certificate alone. An operator must add it by name; raising a region's node count is
+        // not enough.
         let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
         let may_be_denied = self.access().version().is_none() || self.access().denies(shown);
         if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn join_reserves_a_name_for_the_first_node_while_it_keeps_announcing_itself() {
+    fn joining_node_keeps_its_name_reserved_while_it_announces_itself() {
         let (names, joining, now) = (names(), JoiningNodes::default(), Instant::now());
         let hear = |name: &str, host, at| joining.hear(&names, asking(&request(name, host), at)?);
         let waiting = |at| {

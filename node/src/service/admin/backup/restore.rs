@@ -36,7 +36,8 @@ const PROGRESS_ROW: &[u8] = b"restore";
 /// The staleness bound for reading a quota. An undo waits this long first, so it sees what any earlier attempt has taken.
 const QUOTA_STALENESS: Duration = Duration::from_secs(2);
 
-/// How long one request has the sole right to lower a quota. It outlasts that request, and any request that read the quota before it.
+/// How long one request has the exclusive right to lower a quota. The lease lasts longer than that request, and longer than any
+/// other request that has already read the quota.
 const QUOTA_LEASE: Duration = Duration::from_millis(DEADLINE_MAX_MS + 5000);
 
 /// The number of shards that are checked for rows concurrently.
@@ -83,13 +84,13 @@ fn is_value_of(found: &Found, state: Option<&State>) -> bool {
     }
 }
 
-/// Whether a row that was read with this result has not been written since it was in the state `after`.
+/// Whether a row is still in the state `after`, given the value and the etag that a read returned.
 fn is_unchanged_since(after: &State, found: &Found, etag: &Bytes, now: Hlc) -> bool {
     match after {
         // The etag also changes when shares move between nodes.
         State::Quota(_) => is_value_of(found, Some(after)),
         _ if etag.is_empty() => !after.is_found(now),
-        // A read appends a suffix for an expired row, and the context for siblings.
+        // The etag of a read may have a suffix, which marks an expired row or holds the context of siblings.
         _ => etag.starts_with(&after.etag()),
     }
 }
@@ -121,7 +122,7 @@ impl Edge {
     ) -> Result<v1::RestoreRowsReply, Failure> {
         let (did, source) = ("restore_rows", &request.source_keyspace);
         let id = self.may_restore(asker, did, &request.keyspace)?;
-        // Encrypting values again makes them readable to the readers of another keyspace.
+        // Re-encrypting exposes the source's values to the readers of the destination, so also require access to the source.
         if self.names().keys_of(id).is_some() && self.names().keyspace(source).is_some() {
             self.may_back_up(asker, did, source)?;
         }
@@ -208,7 +209,7 @@ impl Edge {
         })
     }
 
-    /// Replaces the record if it is the expected one, and returns the record as it is afterwards.
+    /// Updates the progress record of a restore with a compare-and-set, and returns the resulting record.
     async fn restore_progress(
         &self,
         request: &v1::RestoreProgressRequest,
@@ -405,7 +406,7 @@ impl Edge {
         })
     }
 
-    /// Subtracts the amount that was added during the window. This is an ordinary write, so the quota does not go below zero.
+    /// Subtracts the amount that the undone writes added to a quota. This is an ordinary write, so the quota does not go below zero.
     async fn lower_quota(
         &self,
         to: &Destination,
@@ -425,7 +426,8 @@ impl Edge {
         }
     }
 
-    /// Fails if another request may be lowering the quota. Both would have read the same total, so both would take from it.
+    /// Acquires the lease for lowering a quota, or fails if another request holds it. Without the lease, two requests could read
+    /// the same total and both subtract from it.
     async fn lease_quota(&self, row: &Row, deadline: Duration) -> Result<(), Failure> {
         let name = format!("undo/{:032x}", xxh3_128(row.as_bytes()));
         let lease = Row::internal(row.shard(), name.as_bytes());
@@ -462,16 +464,16 @@ impl Edge {
     ) -> Result<(), Failure> {
         let own = self.names().cluster();
         let cluster = match &change {
-            // The core drops or restamps an old register of its own cluster if tombstones were collected since.
+            // Use a foreign cluster ID. The core would drop or restamp an old register of its own cluster after tombstone collection.
             State::Register(_) => ClusterId(!own.0),
-            // The core would rename the strong writes of another cluster, which an undo must cancel under their own names.
+            // Use this cluster's ID. The core changes the writer IDs in a foreign state, but an undo must refer to the original writers.
             _ => own,
         };
         self.merge_row(&to.policy, to.deadline, row, cluster, change)
             .await
     }
 
-    /// The state with its values encrypted for the destination, or `None` if their subject was erased.
+    /// Returns the state with its values encrypted for the destination, or `None` if their subject was erased.
     async fn unless_erased(
         &self,
         to: &Destination,

@@ -217,7 +217,7 @@ fn accepted_write_is_returned_with_its_ballot_until_the_row_includes_it() {
 }
 
 #[test]
-fn a_key_that_one_replica_has_erased_is_erased_in_joined_pages() {
+fn joining_pages_keeps_a_subject_key_erased_if_one_replica_has_erased_it() {
     let stale = pages(&*filled(&[Some(b"key".to_vec()), Some(b"kept".to_vec())]))
         .unwrap()
         .remove(0);

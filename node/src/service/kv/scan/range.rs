@@ -16,7 +16,7 @@ use hansa_proto::v1::range::{Lower, Upper};
 use crate::failure::Failure;
 use crate::wire::Target;
 
-/// The limit of a query that has none.
+/// The row limit of a query that does not set a limit.
 pub(super) const UNLIMITED: u64 = u64::MAX;
 
 pub(super) const UNBOUNDED: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);

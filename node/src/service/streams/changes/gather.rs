@@ -121,7 +121,7 @@ impl Edge {
         let (mut handover_ends, mut may_be_handover) = (None, false);
         loop {
             let Some(shares) = self.shares(&wanted.filter.shards, &failed) else {
-                // Between two stages, the old replica may have stopped serving before the new replica has started.
+                // Between two rebalancing stages, the old replica may have stopped serving before the new replica has started.
                 let retry_at = Instant::now() + HANDOVER_PAUSE;
                 let ends = *handover_ends.get_or_insert(retry_at + HANDOVER_WAIT);
                 if !std::mem::take(&mut may_be_handover) || retry_at >= ends.min(wanted.deadline) {
@@ -289,7 +289,7 @@ impl Gathering<'_> {
         self.page_after(cursor).await
     }
 
-    /// The first page from a point in time, given the current position of the stream.
+    /// Returns the first page of changes since the time `moment`. `now` is the current position of the stream.
     async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<ServedPage, NodeFailure> {
         match self.page_after(now.clone().before(moment)).await {
             // A time before the cluster was created is valid, but a cursor from that time is not. Reading from the start of the
@@ -301,7 +301,7 @@ impl Gathering<'_> {
         }
     }
 
-    /// The first page after a cursor that has something to report, or an empty page when the wait is over.
+    /// Returns the first page after `cursor` that has something to report, or an empty page when the wait is over.
     async fn page_after(&self, mut cursor: Cursor) -> Result<ServedPage, NodeFailure> {
         loop {
             let until = self.until(&cursor).await?;

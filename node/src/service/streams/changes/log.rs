@@ -81,7 +81,8 @@ impl Edge {
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
         let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
-        // The time of a region that no longer writes the keyspace stays at its last entry. New regions write after the first stage.
+        // Consider only the regions that write the keyspace, because the timestamp of a former writer no longer advances. A new
+        // region starts to write after the first rebalancing stage.
         let learning = names.under_way().filter(|it| it.stage == Stage::Learning);
         let topology = learning.map_or(names.topology(), |it| &it.from);
         let writers: Vec<_> = topology.voting_regions(id).collect();

@@ -174,7 +174,7 @@ impl Edge {
         };
         let staleness = served.staleness.filter(|_| !page.more);
         page.seen.join(&asked.seen);
-        // Only a reply to a request for data checks the session against lost writes.
+        // Keep the caller's loss mark, because a change stream does not check the session against lost writes.
         page.seen.set_loss_mark(asked.seen.loss_mark());
         if !page.seen.is_empty() {
             page.seen

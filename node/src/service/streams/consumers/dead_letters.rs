@@ -181,7 +181,7 @@ fn trouble(failure: &Failure) -> String {
     )
 }
 
-/// The sort key of a dead letter. It is the same if a change fails a second time, for example after a failover.
+/// The sort key of a dead letter. A change that fails a second time, for example after a failover, gets the same sort key.
 fn sort_key(slice: u32, letter: &v1::DeadLetter) -> Bytes {
     let change = letter.change.clone().unwrap_or_default();
     let name = v1::Change {

@@ -20,7 +20,7 @@ use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY
 use crate::lock::lock;
 use crate::service::Edge;
 
-/// How often a slice repeats a read that fails with `NOT_HERE` before the node leaves the consumer to other nodes.
+/// How many times a slice retries a read that fails with `NOT_HERE`. After that, this node leaves the consumer to other nodes.
 const NOT_HERE_RETRIES: u32 = 3;
 
 /// A consumer's keyspace and name. A pull is authorized for the keyspace that it names, so a pull that names another keyspace must
@@ -44,7 +44,7 @@ pub(crate) struct Members {
 pub(super) struct MemberState {
     /// The windows by slice number.
     pub(super) windows: BTreeMap<u32, Window>,
-    /// Set after the consumer has been read.
+    /// The consumer's definition, once it has been read from the register.
     pub(super) spec: Option<Spec>,
     /// No changes are delivered after this time.
     pub(super) lease_until: Duration,
@@ -58,7 +58,7 @@ pub(super) struct MemberState {
     /// The number of open pulls, and the time at which the last call ended.
     pub(super) pulls: usize,
     pub(super) asked_at: Duration,
-    /// The IDs of the open pulls that are not canceled. A retried pull keeps its ID, so the value identifies the latest attempt.
+    /// Maps the ID of each open pull to its latest attempt, because a retried pull keeps its ID. Canceled pulls are removed.
     pub(super) waiting: HashMap<u64, u64>,
     /// A session context that covers all changes read so far.
     pub(super) seen: Context,
@@ -125,7 +125,7 @@ async fn until<T>(member: &Member, find: impl Fn(&MemberState) -> Option<T>) -> 
 
 /// Converts the failure that ended a member into the error for its workers.
 fn for_workers(mut failure: Failure, name: &str, is_rebalancing: bool) -> Failure {
-    // Workers stop at both of these errors, but neither is permanent here.
+    // Workers treat the next two errors as permanent. Both are temporary here, so convert them to errors that workers retry.
     if failure.has_reason(Reason::UnknownOutcome) {
         let why = "this node could not confirm its lease on the consumer; pull again";
         return Failure::rejected(Reason::QuorumUnreachable, why);
@@ -257,8 +257,8 @@ impl Edge {
             };
             let (mut stored, now, mut is_due) = (before.clone(), self.driver.now(), false);
             member.send_if_modified(|state| {
-                // Before the write, whose outcome may be unknown: if it takes a slice back, the old window must not overwrite the
-                // progress of the holders in between.
+                // Drop the windows of lost slices before the write, because the write may regain a slice even if its outcome is
+                // unknown. The old window would then overwrite the progress that other holders have saved.
                 let (held, count) = (before.held_by(&me), state.windows.len());
                 state
                     .windows
@@ -329,7 +329,7 @@ impl Edge {
                     sleep(CONSUMER_SAVED_EVERY).await;
                     continue;
                 }
-                // Rebalancing causes this for a moment. Ending the member would redeliver all unacknowledged changes.
+                // Rebalancing causes this error briefly, so retry. Ending the member would redeliver all unacknowledged changes.
                 Err(failure)
                     if failure.has_reason(Reason::NotHere) && misses < NOT_HERE_RETRIES =>
                 {

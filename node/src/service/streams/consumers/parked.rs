@@ -49,7 +49,7 @@ impl Edge {
         }
     }
 
-    /// Whether every node understands internal rows, and a consumer's register that refers to a snapshot.
+    /// Whether all nodes can read internal rows and the register format that refers to a snapshot.
     fn cluster_reads_parked_changes(&self) -> bool {
         let greeting = self.greeting();
         greeting.is_some_and(|it| it.writes_format_3())
@@ -116,7 +116,8 @@ impl Edge {
         Ok(manifest.parked)
     }
 
-    /// Retries until it succeeds. The slice delivers nothing in the meantime, because later changes would overtake parked ones.
+    /// Restores the slice's parked changes, and retries until that succeeds. The slice delivers nothing in the meantime, because
+    /// later changes would overtake the parked changes.
     async fn restore_parked(&self, held: HeldSlice<'_>) {
         let Some(parked) = held.until(|_, it| Some(it.to_restore().cloned())).await else {
             return;
@@ -143,7 +144,7 @@ impl Edge {
         });
     }
 
-    /// Returns `None` if a chunk does not exist, or if the snapshot belongs to a dropped keyspace of the same name.
+    /// Reads a snapshot. Returns `None` if a chunk does not exist, or if the snapshot belongs to a dropped keyspace of the same name.
     async fn read_snapshot(
         &self,
         held: HeldSlice<'_>,

@@ -72,7 +72,7 @@ pub(crate) struct Unsent {
 }
 
 impl Unsent {
-    /// Makes the deliveries count as tries.
+    /// Disarms the guard, so that the deliveries are not released and count as tries.
     pub(crate) fn keep(mut self) {
         self.member = None;
     }
@@ -92,7 +92,7 @@ struct PullOptions {
     most: usize,
     most_per_key: usize,
     answer: Duration,
-    /// The time limits for waiting for a change, and for this node to start its member.
+    /// The two deadlines: for a change to arrive, and for this node to start its member.
     waits_until: Duration,
     deadline: Duration,
 }

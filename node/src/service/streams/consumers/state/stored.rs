@@ -46,7 +46,8 @@ pub(crate) enum ResumePoint {
 pub(crate) struct Progress {
     /// Every change before this place is done or parked.
     pub(crate) place: ResumePoint,
-    /// When the oldest change that is neither done nor parked was written, or the last time at which there was no such change.
+    /// The write time of the oldest change that is neither done nor parked. If there is none, the time at which the slice was last
+    /// known to be caught up.
     pub(crate) done_ms: u64,
     /// The number of changes that have failed and are being retried.
     pub(crate) failing: u32,

@@ -75,7 +75,7 @@ enum DeliveryState {
 /// The source from which a change was read.
 #[derive(Debug)]
 enum ChangeOrigin {
-    /// The page after this position. All changes before this change are complete up to the given time.
+    /// The page that starts at this position. All changes written up to the given Unix time in milliseconds precede this change.
     Page(Arc<ResumePoint>, u64),
     /// The dead letter with this sort key.
     Letter(Bytes),
@@ -93,7 +93,7 @@ struct OpenChange {
     delivery: u32,
     /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
     pull: u64,
-    /// Set if the last delivery was together with an earlier change of the key.
+    /// Set if the change was last delivered together with an earlier change of its key.
     follower: Option<Follower>,
 }
 
@@ -162,7 +162,7 @@ impl Window {
         let before = std::mem::replace(&mut self.read.place, ResumePoint::Cursor(page.cursor));
         let before = Arc::new(before);
         for change in page.changes {
-            // An existing row may have been written long ago.
+            // Ignore the timestamp of an existing row, which may have been written long ago.
             if change.kind() != v1::ChangeKind::Row {
                 self.read.done_ms = Hlc(change.hlc).ms();
             }

@@ -47,7 +47,7 @@ fn failed_change_is_retried_alone_and_its_followers_are_redelivered() {
     let retried = pull_with_followers(&mut window, SECOND, 9);
     assert_eq!(numbers(&retried), [1]);
     assert!(window.answer(retried[0].0, SECOND, None));
-    // A repeated acknowledgment from the first pull must not finish a change that now has to come again.
+    // A repeated acknowledgment from the first pull must not finish a change that now has to be redelivered.
     assert!(!window.answer(first[2].0, SECOND, None));
     let rest = pull_with_followers(&mut window, SECOND, 9);
     assert_eq!(numbers(&rest), [2, 3]);
@@ -59,7 +59,7 @@ fn failed_change_is_retried_alone_and_its_followers_are_redelivered() {
 }
 
 #[test]
-fn only_the_head_uses_a_try_when_a_pull_is_not_acknowledged() {
+fn unacknowledged_pull_counts_as_a_try_only_for_the_oldest_change_of_a_key() {
     let mut window = window_of_one_key(3, Some(1));
     pull_with_followers(&mut window, Duration::ZERO, 9);
     assert!(window.expire(10 * SECOND));
@@ -75,7 +75,7 @@ fn only_the_head_uses_a_try_when_a_pull_is_not_acknowledged() {
 }
 
 #[test]
-fn dead_letter_is_neither_a_follower_nor_followed() {
+fn redelivered_dead_letter_is_never_batched_with_other_changes_of_its_key() {
     let mut window = window_of_one_key(2, Some(1));
     window.add_letter("sort".into(), v1::Change::default());
     window.add_letter("next".into(), v1::Change::default());
@@ -88,8 +88,8 @@ fn dead_letter_is_neither_a_follower_nor_followed() {
     assert_eq!(window.followers(3).count(), 0);
 }
 
-/// Runs a worker that processes every change of a pull even after a failure, and answers in random order. Returns whether the
-/// last successes of each key's changes are in order, and all changes are done in the end.
+/// Runs a worker that processes every change of a pull even after a failure, and answers in random order. Returns whether all
+/// changes are done in the end, and each key's changes last succeeded in their original order.
 fn last_successes_are_in_order(seed: u64) -> bool {
     const ALL: u64 = 60;
     let (mut random, mut window) = (StdRng::seed_from_u64(seed), window(None));

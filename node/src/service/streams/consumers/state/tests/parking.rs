@@ -49,7 +49,7 @@ fn work(window: &mut Window, now: Duration, bad: u64) -> Vec<u64> {
 }
 
 #[test]
-fn position_moves_past_a_parked_key_whose_changes_survive_a_takeover() {
+fn parking_lets_the_position_advance_and_keeps_the_changes_for_the_next_holder() {
     let (mut window, mut snapshots) = (window(None), Snapshots::new());
     window.add_page(page(0..9), None);
     assert_eq!(window.obstacle(), None);
@@ -120,7 +120,8 @@ fn position_stops_while_the_snapshot_contains_a_finished_change() {
     assert_eq!(work(&mut window, SECOND, 1), [0]);
     window.add_page(page(2..4), None);
     assert_eq!(work(&mut window, SECOND, 1), [2, 3]);
-    // From position 4, a takeover would deliver change 0 again without its successor 3.
+    // The position must stay at 2. From position 4, a new holder would redeliver the parked change 0, but not change 3, which is
+    // the next change of the same key.
     assert_eq!(number_of(&window.progress().place), 2);
     assert!(window.obstacle().is_some());
     park(&mut window, &mut snapshots);
@@ -153,7 +154,7 @@ fn parked_changes_count_as_lag_and_raise_the_stored_format() {
 }
 
 #[test]
-fn released_delivery_does_not_use_a_try() {
+fn released_delivery_does_not_count_as_a_try() {
     let mut window = window(Some(1));
     window.add_page(page(0..1), None);
     let (first, _) = pull(&mut window, SECOND)[0];

@@ -1,8 +1,8 @@
 //! Parking: the open changes of failing keys are copied into a snapshot, so that the slice's position can move past them.
 //!
-//! A node that takes over the slice delivers the snapshot first, and then the changes after the position. That keeps each key in
-//! order only if no change in the snapshot has a successor that lies before the position and is missing from the snapshot. So when
-//! a parked change is finished, the position stops until a new snapshot replaces the outdated one or no parked change is left.
+//! A node that takes over the slice delivers the snapshot first, and then the changes after the position. To keep each key in
+//! order, every later change of a parked key must be in the snapshot or after the position. So when a parked change is finished,
+//! the position stops until a new snapshot replaces the outdated snapshot, or until no parked change is left.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::service::streams::consumers::state::Parked;
 #[derive(Debug)]
 pub(crate) struct Parking {
     pub(crate) sequence: u64,
-    /// In the order in which they were read.
+    /// The changes to park, in the order in which they were read.
     pub(crate) changes: Vec<v1::Change>,
     pub(crate) oldest_ms: u64,
     /// The number and the write time of each change, ordered by number.
     members: Vec<(u64, u64)>,
-    /// The position that belongs to exactly these changes.
+    /// The position that the slice may save once these changes are parked.
     position: Position,
 }
 
@@ -97,7 +97,7 @@ impl Window {
         }
     }
 
-    /// Switches to the snapshot that was written. `None` means that the write failed, and makes its rows garbage.
+    /// Switches to the snapshot that was written. If `written` is `None`, the write failed, and the snapshot's rows become garbage.
     pub(crate) fn finish_parking(&mut self, parking: Parking, written: Option<Parked>) {
         self.read.parked_sequence = parking.sequence;
         if written.is_none() {

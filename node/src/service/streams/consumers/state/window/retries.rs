@@ -25,7 +25,7 @@ impl Window {
         let failed = failed.map(|(pause, why)| (now + pause.unwrap_or(doubled).min(longest), why));
         match (&open.follower, failed) {
             (None, _) => {}
-            // The worker expects a failed change to be delivered again, so only a success is lost.
+            // A recalled change is redelivered. The worker expects that after a failure, so report only a success as lost.
             (Some(Follower::Recalled), _) => return failed.is_some(),
             (Some(Follower::Out(_)), None) => {
                 open.follower = Some(Follower::Done);
