@@ -7,9 +7,9 @@ use tokio::sync::watch;
 
 /// The handle of a background thread. Dropping the handle also stops the thread, but does not wait for it.
 pub(crate) struct BackgroundThread {
-    /// Nothing is sent. The thread's receiver is disconnected when this is dropped.
+    /// Carries no messages. Dropping this sender disconnects the thread's receiver, which tells the thread to stop.
     stop: Option<mpsc::Sender<()>>,
-    /// Nothing is sent here either. The thread drops the sender when it ends.
+    /// Carries no messages. The channel closes when the thread ends and drops the sender.
     ended: watch::Receiver<()>,
 }
 

@@ -48,7 +48,7 @@ struct LoadedCerts {
     peers: Arc<ServerConfig>,
 }
 
-/// If several nodes have had the same name, the name maps to the newest one.
+/// Maps each DNS name to its node. If several nodes have had the same name, the name maps to the newest node.
 fn by_dns_name(names: &Names) -> BTreeMap<String, NodeId> {
     let named = |name: &str| {
         let certified = dns_name(Kind::Node, name, names.cluster_id());

@@ -92,10 +92,10 @@ impl Chosen {
 
 /// One keyspace's level.
 struct KeyspaceLevel {
-    /// Its position in [`LEVELS`].
+    /// The level's position in [`LEVELS`].
     level: AtomicU8,
-    /// A client that has seen a later clock value than this, on any node, reached this node after the node adopted the level. The
-    /// value is first set at startup.
+    /// A time by which this node had adopted the level, allowing for clock skew. If a client has seen a later clock value on
+    /// any node, its next request arrives here after the adoption. The value is first set at startup.
     since: AtomicU64,
 }
 
@@ -207,7 +207,7 @@ impl DefaultLevels {
                 .unwrap_or(keyspace.default_level);
             let level = LEVELS.iter().position(|it| *it == level).unwrap_or(0) as u8;
             if current.level.load(Ordering::Relaxed) != level {
-                // A thread that sees the new level also sees this value or a later one.
+                // Raise `since` first, so that a thread that sees the new level never sees the old `since`.
                 current.since.store(u64::MAX, Ordering::Release);
                 current.level.store(level, Ordering::Release);
                 current

@@ -355,7 +355,7 @@ pub struct DriverHandle {
 struct RequestGuard<'a> {
     handle: &'a DriverHandle,
     caller: Caller,
-    /// `None` when there is nothing to cancel.
+    /// The ID of the request to cancel on drop, or `None` if there is nothing to cancel.
     id: Option<OpId>,
 }
 
@@ -485,14 +485,16 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::Configuration(chosen)));
     }
 
-    /// Subscribes to the tips of a keyspace, until the receiver is dropped or the driver ends.
+    /// Subscribes to the *tips* of a keyspace: the positions up to which its change streams may read. The subscription lasts
+    /// until the receiver is dropped or the driver ends.
     pub(crate) fn listen(&self, source: ChangeSource) -> watch::Receiver<NewestTip> {
         let (to, tips) = watch::channel(None);
         self.mailbox.put(Mail::Listen(source, to));
         tips
     }
 
-    /// Makes the replica read its clock, because a listener waits for a time that has now passed. An idle replica would not do so.
+    /// Makes the replica read its clock, which an idle replica would not do. Call this when a change stream waits for a time
+    /// that has now passed.
     pub(crate) fn resolve_now(&self) {
         self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
@@ -540,7 +542,7 @@ impl DriverHandle {
         self.condition.borrow().clone()
     }
 
-    /// States how much space a full disk has and needs, as a continuation of "the disk is full".
+    /// Describes the free and the required disk space. The text is appended to "the disk is full".
     pub(crate) fn shortage_figures(&self) -> String {
         let shortage = self.store.upgrade().and_then(|it| it.shortage());
         shortage.map(shortage::figures).unwrap_or_default()

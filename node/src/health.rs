@@ -57,7 +57,7 @@ pub struct Health {
     pub regions: usize,
     /// The number of regions in which a majority of the voters is up.
     pub regions_up: usize,
-    /// Among the keyspaces with read-only regions, the one that can lose the fewest regions: its name, the number of its voting
+    /// The keyspace with read-only regions that tolerates the fewest region failures. Holds its name, the number of its voting
     /// regions, and the number of those regions that are up.
     narrowest: Option<(String, usize, usize)>,
     /// The number of voters.
@@ -110,7 +110,7 @@ impl Health {
                 let up = it.voting_regions.iter().filter(is_up).count();
                 (it.keyspace.clone(), it.voting_regions.len(), up)
             });
-        // Of two sets of voters, report the one that can lose fewer regions.
+        // If rebalancing requires two quorums, report the set of voters that can lose fewer regions.
         let voters = next
             .as_ref()
             .filter(|it| spare_of(it) < spare_of(&current))
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_that_is_cut_off_does_not_count_though_its_node_answers() {
+    fn a_partitioned_region_counts_as_down_even_if_its_node_answers() {
         let cut = [says(0, &[1]), says(1, &[0]), says(2, &[])];
         assert_eq!(health(&cut), (Severity::Warning, Some(0), 2));
         let found = Health::of(&cut, STALE).findings;

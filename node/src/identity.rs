@@ -32,8 +32,8 @@ pub struct Identity {
     pub node: String,
     /// A random, nonzero number that is replaced whenever data may have been lost.
     pub incarnation: u32,
-    /// The number of the latest startup, computed by [`next_start`], or 0 before the first. It follows the clock, so even a node
-    /// whose disk was replaced gets a higher number than its earlier startups, which its peers have fenced.
+    /// The number of the latest startup, or 0 before the first startup. [`next_start`] derives it from the clock. Even after a
+    /// disk replacement, the number therefore exceeds the node's earlier start numbers, which its peers have fenced.
     pub start: u64,
     /// Whether the node has lost data and has not yet been readmitted as a voter.
     pub lost: bool,
@@ -182,8 +182,8 @@ impl Identity {
         })
     }
 
-    /// Adopts the layout of a topology that has at most appended keyspaces to the stored layout. The next call of
-    /// [`Identity::begin_start`] saves it.
+    /// Adopts a new layout, which may differ from the stored layout only by appended keyspaces. The next call of
+    /// [`Identity::begin_start`] saves the layout.
     ///
     /// # Errors
     /// [`IdentityError::TopologyChanged`] when anything else differs.

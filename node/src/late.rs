@@ -4,7 +4,8 @@
 //! keeps the rows of its damaged shards in the same way (`open/heal.rs`). Once the node votes again, this module merges the old
 //! store's rows that may contain late writes, as if it restored a backup. Merging a row that the cluster already has changes nothing.
 //!
-//! The old store of an evicted node stays on disk until an operator deletes it. The other kind is deleted after the merge.
+//! The old store of an evicted node stays on disk until an operator deletes it. The store that a healing node has kept is
+//! deleted after the merge.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -93,7 +94,7 @@ impl LateRowMerger {
             }
             let from = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
                 Some(Ok(renewal)) => renewal.eviction.known,
-                // Without that record, merge everything that the region ever wrote.
+                // The time of the eviction is unknown, so merge everything that the region ever wrote.
                 Some(Err(_)) | None => Hlc::ZERO,
             };
             let MergeOutcome { merged, refused } = self
@@ -157,9 +158,10 @@ impl LateRowMerger {
         mark_merged(aside)
     }
 
-    /// Merges the rows of one store that this region last changed in one of the `gaps`. The progress is saved next to the store, so
-    /// that few rows are merged twice. A second merge could bring back a row that was deleted, and whose tombstone was collected, in
-    /// between.
+    /// Merges those rows of one store that this region last changed during one of the `gaps`.
+    ///
+    /// The progress is saved next to the store, so that few rows are merged twice. A second merge could restore a row that has
+    /// since been deleted and whose tombstone has been collected.
     async fn merge(&self, aside: &Path, gaps: &[Gap]) -> Result<MergeOutcome, StoreError> {
         let (engine, path) = (self.engine, aside.join("store"));
         let keys = self.keys.clone();

@@ -29,8 +29,9 @@ pub const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Concurrent requests on one `Pipe`. Further requests stay unread, so that flow control slows the client down.
 pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
-/// Requests for changes and pulls open on one `Pipe` at once; more are rejected. They do not count against
-/// [`PIPE_IN_FLIGHT_MAX`], because they can wait for many seconds. One `Pipe` can take a quarter of [`CHANGES_CALLS_MAX`].
+/// The most change stream requests and consumer pulls that are open on one `Pipe`. Further requests are rejected. They do not
+/// count against [`PIPE_IN_FLIGHT_MAX`], because they can wait for many seconds. One `Pipe` can take a quarter of
+/// [`CHANGES_CALLS_MAX`].
 pub(crate) const PIPE_WAITING_MAX: usize = 4096;
 
 /// The requests that a `Pipe` starts before it yields the thread to other connections and to peers.
@@ -42,8 +43,9 @@ pub const BATCH_KEYS_MAX: usize = 100;
 /// The total size of the values in one `BatchGet` reply, in bytes. With keys and header, the reply stays below [`MESSAGE_BYTES_MAX`].
 pub const BATCH_REPLY_BYTES_MAX: usize = 3 << 20;
 
-/// Keys that are read concurrently for the batches of one `Pipe`, and separately for all unary batches of a node. A batch waits, up to
-/// its deadline, until all its keys fit. This bounds the values in memory before a batch is known to be too large: 512 values of 1 MiB.
+/// The most keys that the `BatchGet` requests of one `Pipe` read concurrently. All unary `BatchGet` calls of a node share
+/// another limit of this size. A batch waits, up to its deadline, until all its keys fit. The limit bounds the memory that is
+/// used before a batch is known to be too large: 512 values of 1 MiB.
 pub const BATCH_READS_MAX: usize = 512;
 
 /// Ranked consistency preferences in one read.
@@ -61,7 +63,7 @@ pub const PAGE_BYTES_MAX: usize = hansa_consistency::limits::SCAN_BYTES_MAX;
 /// The most shards that one page of a keyspace scan reads. The page then ends, even if it is not full.
 pub const PAGE_SHARDS_MAX: usize = 256;
 
-/// Longest keyspace, region, node or cluster name, bytes.
+/// The longest keyspace, region, node or cluster name, in bytes.
 pub const NAME_BYTES_MAX: usize = hansa_backup::selection::NAME_BYTES_MAX;
 
 /// How long after its deadline a request may wait for the core before the node returns `DEADLINE_EXCEEDED` itself. This matters only if
@@ -100,7 +102,7 @@ pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 /// is reserved for `/healthz` and `/metrics`.
 pub const METRICS_CONNECTIONS_MAX: usize = 1024;
 
-/// How long a connection may occupy a place that is reserved for probes. This is Prometheus's default scrape timeout.
+/// How long a connection may occupy a slot that is reserved for probes. This is Prometheus's default scrape timeout.
 pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 
 /// The largest HTTP request body, in bytes. It fits the largest value with most of its bytes escaped. Parsing the JSON takes about ten
@@ -129,8 +131,8 @@ pub const HOT_KEYS_SAMPLE: u64 = 16;
 /// The time window in which hot keys are counted.
 pub const HOT_KEYS_WINDOW: Duration = Duration::from_secs(10);
 
-/// The number of keys that are counted at once. A key with a share of the samples above 1 divided by this number is always found.
-/// Memory holds this many keys of up to 4 KiB, for both the current and the previous window.
+/// The number of keys that hot key detection counts at once. It always finds a key that appears in more than one in this many
+/// samples. Memory holds this many keys of up to 4 KiB, for both the current and the previous window.
 pub const HOT_KEYS_COUNTED: usize = 64;
 
 /// The number of hot keys that are reported.
@@ -154,7 +156,7 @@ pub const REFUSED_PEER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum interval between log lines about oversized peer messages of one kind.
 pub const OVERSIZED_MESSAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often a node sends its round-trip times to other regions to its peers.
+/// How often a node reports to its peers the round-trip times that it has measured to other regions.
 pub const TRIPS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timeout for establishing a connection.
@@ -178,7 +180,7 @@ pub const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// The HTTP/2 window of one stream, in bytes. It saturates a WAN link of 250 ms and 100 Mbit/s.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
-/// HTTP/2 window of one connection, bytes.
+/// The HTTP/2 window of one connection, in bytes.
 pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 // --- the driver
@@ -200,17 +202,17 @@ pub const GROUP_BYTES_MAX: usize = 4 << 20;
 /// which covers the hot rows of most workloads.
 pub const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 
-/// Concurrent reads for the driver, each on a thread of its own. At 2 ms per read, they reach 32,000 reads a second.
+/// The most concurrent prefetch reads, each on its own thread. At 2 ms per read, that allows 32,000 reads a second.
 pub(crate) const PREFETCH_THREADS_MAX: usize = 64;
 
 /// Scans, pulls and transfers whose pages are prefetched at the same time. A page has about 1 MiB at most, and the other threads
 /// stay free for single records.
 pub(crate) const PREFETCH_SCANS_MAX: usize = 32;
 
-/// Bytes that are prefetched for one event. Its step reads any further records itself.
+/// The most bytes that are prefetched for one event. The event's step reads any further records directly from the store.
 pub(crate) const PREFETCH_EVENT_BYTES_MAX: usize = 16 << 20;
 
-/// Prefetched bytes of all waiting events above which an event starts to load only when no earlier event is in its way.
+/// A limit on the prefetched bytes of all waiting events. Above it, an event loads records only if it is not waiting for an earlier event.
 pub(crate) const PREFETCH_AHEAD_BYTES_MAX: usize = 16 << 20;
 
 /// Forwarded requests that may be served before an earlier one that waits for the disk. The core remembers the numbers of the last
@@ -245,7 +247,8 @@ pub const CHANGES_CALLS_MAX: usize = 16_384;
 /// Concurrent change stream requests that gather shards from other nodes, because this node does not store them.
 pub const GATHERED_CALLS_MAX: usize = 1024;
 
-/// How long a node that supplies part of a gathered page waits to catch up with the other nodes: a few tips and heartbeats.
+/// When a page of changes is gathered from several nodes, how long each node may wait to catch up with the others. This allows
+/// for a few heartbeats.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The most rounds of reads to make all parts of a gathered page end at the same timestamps. One round is usually enough. A full page
@@ -348,10 +351,10 @@ pub const DEAD_LETTERS_AT_ONCE: usize = 32;
 /// The time to live of dead letters.
 pub const DEAD_LETTERS_LIVE: Duration = Duration::from_secs(30 * 86_400);
 
-/// An overlap is rounded down to a multiple of this, and no grant allows a smaller one.
+/// The size of a set overlap (the intersection of two sets) is rounded down to a multiple of this. No grant may set a lower minimum.
 pub const OVERLAP_STEP: u64 = 10;
 
-/// The smallest overlap that is reported, unless a grant sets another minimum.
+/// The smallest set overlap that is reported, unless a grant sets another minimum.
 pub const OVERLAP_LEAST: u32 = 50;
 
 /// How often the driver publishes its status.
@@ -375,7 +378,8 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 /// replication delay.
 pub const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this many consecutive reads return an older version than the node applies, the node checks whether its version was lost.
+/// After this many consecutive reads of a cluster-wide setting return an older version than the node uses, the node checks
+/// whether the cluster has lost that version.
 pub const DEFAULT_LEVELS_OLDER: u32 = 5;
 
 /// The most attempts at a change of default levels or access rules that conflicts with concurrent changes.
@@ -387,10 +391,10 @@ pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 /// How often a node checks whether its store needs compaction.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Compaction needs at least this many bytes written since the last compaction. Until then, startup also reads the deleted records.
+/// The fewest bytes that must be written or freed between two compactions. Until a compaction runs, startup also reads the deleted records.
 pub const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
 
-/// Compaction also needs less than this many bytes written since the last check, so that it takes little from clients.
+/// The store is idle enough for a compaction if fewer than this many bytes were written since the last check.
 pub const QUIET_BYTES: u64 = 16 << 20;
 
 // --- the cluster
@@ -422,7 +426,7 @@ pub const DROPPED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often a node checks for dropped keyspaces that are due to be purged.
 pub const DROPPED_LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Shards of one keyspace.
+/// The most shards in one keyspace.
 pub const SHARDS_MAX: u16 = 4096;
 
 /// Late writes of an evicted region that are merged concurrently.
@@ -465,19 +469,20 @@ pub const GRANTS_MAX: usize = 64;
 /// The most tokens of one user. Several are allowed so that they can be rotated.
 pub const TOKENS_MAX: usize = 8;
 
-/// The shortest `offline` setting of a user. A node confirms the rules at most once a second, which takes a round trip.
+/// The lowest value of a user's `offline` setting, which limits how long a node serves the user without confirming the access
+/// rules. A node confirms the rules at most once a second, and each confirmation takes a round trip.
 pub const OFFLINE_MIN: Duration = Duration::from_secs(5);
 
-/// If any user has `offline`, a node confirms the access rules with a quorum at least this often.
+/// If any user has the `offline` setting, a node confirms the access rules with a quorum at least this often.
 pub const CONFIRM_EVERY: Duration = Duration::from_secs(10);
 
-/// The burst of a user's rate limit: the requests of this much time may arrive at once.
+/// The burst size of a user's rate limit, as a duration. The requests that are allowed in this time may all arrive at once.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 
 /// How often request counts are written to the audit log. A kill loses the counts of up to one interval.
 pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often a node records where the audit logs of its region's other nodes, and of single-node regions, end.
+/// How often a node records the end positions of other nodes' audit logs. It covers its own region and all single-node regions.
 pub const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Combinations of user, region, call, keyspace and outcome that are counted separately in one interval. The rest count as `others`.

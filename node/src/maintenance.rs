@@ -124,7 +124,7 @@ pub(crate) fn start(
     })
 }
 
-/// Decides when a store whose disk is full is compacted.
+/// Decides when to compact a store whose disk is full.
 #[derive(Default)]
 struct Relief {
     /// The store's garbage at the last such compaction, and the time of that compaction.
@@ -145,8 +145,8 @@ impl Relief {
     }
 }
 
-/// Waits for the next check of the store, and meanwhile runs `chore` and follows rotations of its keys. Returns whether the wait ended
-/// early because `is_urgent`, or `None` when the thread is stopped.
+/// Waits until the next check of the store. Meanwhile, runs `chore` and re-encrypts the store after a key rotation. Returns
+/// whether `is_urgent` ended the wait early, or `None` if the thread was stopped.
 fn pause(
     stopped: &mpsc::Receiver<()>,
     store: &dyn Store,
@@ -181,7 +181,7 @@ fn pause(
     Some(false)
 }
 
-/// Re-encryption writes every table again before it frees any space.
+/// Checks that the disk has space for a second copy of the tables. Re-encryption rewrites every table before it frees any space.
 fn has_room_for_copy(store: &dyn Store) -> Result<(), StoreError> {
     store.room_for(store.stats().disk_bytes)
 }
@@ -245,8 +245,8 @@ impl Load {
     }
 }
 
-/// The file that holds the bytes written or freed since the last compaction. It is not synced. Without it, the whole store counts, which
-/// costs one compaction.
+/// The file that holds the number of bytes written or freed since the last compaction. It is not synced. If it is lost, the
+/// whole store counts as uncompacted, which costs one extra compaction.
 struct UnmergedBytesFile(PathBuf);
 
 impl UnmergedBytesFile {
@@ -281,8 +281,9 @@ impl MergeSchedule {
         }
     }
 
-    /// Whether the store is nearly idle, and the bytes written or freed exceed both [`MAINTAIN_FROM_BYTES`] and a quarter of the tables.
-    /// The journal does not count, because deletions would never be due next to a long journal.
+    /// Whether compaction is due. The store must be nearly idle, and the bytes written or freed must exceed both
+    /// [`MAINTAIN_FROM_BYTES`] and a quarter of the tables' size. That size excludes the journal, because a long journal would
+    /// keep deletions from ever reaching the threshold.
     fn look(&mut self, stats: Stats, garbage: u64, table_bytes: u64) -> bool {
         let lately = stats.written_bytes - self.looked;
         let freed = garbage - self.garbage;

@@ -248,8 +248,8 @@ fn latency() -> Histogram {
     ])
 }
 
-/// Measures how long the disk has made nothing durable. A node sends a heartbeat on each link at least once a second, and first
-/// makes its clock's bound durable. While any link is up, a working disk therefore syncs continually.
+/// Measures the time since the disk last made a write durable. A node sends a heartbeat on each link at least once a second,
+/// and first syncs its clock's upper bound. While any link is up, a working disk therefore syncs continually.
 #[derive(Debug)]
 struct DiskWaitTimer {
     links: BTreeSet<NodeId>,
@@ -650,7 +650,7 @@ impl Metrics {
         self.format_written.set(format.into());
     }
 
-    /// Groups made durable so far.
+    /// The number of group commits so far.
     #[cfg(test)]
     pub(crate) fn groups(&self) -> u64 {
         self.groups.get()
@@ -666,8 +666,7 @@ impl Metrics {
         self.store_bytes.set(bytes as i64);
     }
 
-    /// How long the disk has made nothing durable although it should have. Zero while no link is up, because the node may then have
-    /// nothing to write.
+    /// How long the disk has gone without an expected sync. Zero while no link is up, because the node may then have nothing to write.
     pub fn disk_silent_for(&self) -> Duration {
         self.disk_timer().silent_for(Instant::now())
     }

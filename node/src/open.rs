@@ -379,7 +379,8 @@ fn tend_keys(plan: Plan<'_>, keys: Keys<'_>, is_verified: bool) -> Result<(), Op
             .map_err(io_error("listing the directory", plan.dir))?
             .is_empty();
     let Some(keys) = keys else {
-        // A key file remains after encryption was turned off. It would keep a provider that is configured later from encrypting.
+        // Remove a key file that is left from before encryption was turned off. Otherwise, configuring a provider later would
+        // not turn encryption on again.
         let left = plan.dir.join(keyring::FILE);
         if is_all && keyring::is_key_file(&left) {
             fs::remove_file(&left).map_err(io_error("removing", &left))?;
@@ -485,7 +486,7 @@ enum StoreProblem {
     Missing,
     Outdated(Renewal),
     Damaged(String),
-    /// The node's peers replace the store, which moves to this directory.
+    /// The store will be rebuilt from the node's peers. The old store moves to this directory.
     Condemned(PathBuf),
     Refused(OpenError),
 }
@@ -533,7 +534,7 @@ fn look(
     if !exists {
         return Err(StoreProblem::Missing);
     }
-    // Opening the store clears its own record of the failure.
+    // Check for a failed write first, because opening the store clears its failure marker.
     if has_failed(&plan.store_path()) {
         try_mark_suspect(plan.dir);
     }

@@ -210,7 +210,7 @@ impl Source {
                     PageBuilder::new(cluster),
                 );
                 shards_elsewhere += usize::from(!held.contains(&shard));
-                // The only voter's accepted values are chosen, although its rows may not show them yet.
+                // If this node is the only voter, every value that it has accepted is chosen, even if its rows do not show the value yet.
                 let families = [(Family::Data, &held), (Family::Slot, &own)];
                 let mut shown: HashMap<u128, Ballot> = HashMap::new();
                 for (family, _) in families.into_iter().filter(|it| it.1.contains(&shard)) {

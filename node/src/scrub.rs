@@ -177,7 +177,7 @@ impl Progress {
         let mut has_more = false;
         let scanned = view.scan_each(family, &from, None, &mut |key, value| {
             if key < &self.from[..] {
-                // A valid block in the wrong place. Following its keys could repeat the same records forever.
+                // A valid block is in the wrong place. Continuing from its keys could repeat the same records forever.
                 findings.push(Finding::Other(format!(
                     "the keys of column family {} are out of order",
                     family.name()
@@ -285,7 +285,7 @@ impl Worker {
             let total_bytes = progress.total_bytes(store.table_bytes());
             drop(store);
             self.has_damage |= !findings.is_empty();
-            // Before the report, so that an operator who sees the report and restarts the node gets a full verification.
+            // Mark the directory before reporting the damage, so that a restart in response to the report runs a full verification.
             self.mark_if_damaged();
             for finding in findings {
                 match finding {

@@ -85,7 +85,7 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// About how many bytes go into one batch of a checkpoint.
 const CHECKPOINT_BATCH_BYTES: usize = 1 << 20;
 
-/// Names [`Store::erase_deleted`] in errors.
+/// The description of [`Store::erase_deleted`] in error messages.
 const ERASING: &str = "erase deleted values from its files";
 
 /// Receives each key of a scan, with its value or the error from reading that value.
@@ -262,9 +262,9 @@ pub trait Store: View + 'static {
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
     fn maintain(&self) -> Result<(), StoreError>;
 
-    /// Returns most of the space of overwritten and deleted values. Unlike [`Store::maintain`], it works in steps whose duration and
-    /// temporary disk space do not grow with the store. It calls `proceed` between steps, and returns `false` as soon as `proceed`
-    /// does. A later call continues the work. Do not call it on the commit thread.
+    /// Frees most of the space of overwritten and deleted values. Unlike [`Store::maintain`], it works in steps whose duration
+    /// and temporary disk space do not grow with the store. It calls `proceed` between steps, and returns `false` as soon as
+    /// `proceed` does. A later call continues the work. Do not call it on the commit thread.
     ///
     /// # Errors
     /// [`StoreError::Full`] if the disk has no room for a step; otherwise as [`Store::maintain`].
@@ -380,7 +380,7 @@ impl FromStr for Engine {
 /// The options for opening a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers, about 40 MiB, come on top.
+    /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers take about 40 MiB in addition.
     pub cache_bytes: u64,
     /// The free disk space below which writes are rejected, in bytes. Engines need this space for flushes and compactions, and most
     /// do not survive running out of space during one. [`Store::housekeep`] raises the reserve if the engine's compactions need

@@ -39,7 +39,7 @@ impl Key {
         Ok(Key(Some(Cipher::new(&secret))))
     }
 
-    /// Returns the key of a plan. Error messages say that `option` names the provider.
+    /// Unwraps the key of a plan. `option` is the option that sets the provider, for error messages.
     ///
     /// # Errors
     /// If the provider is missing, is not needed, fails or has another key.
@@ -57,7 +57,8 @@ impl Key {
         }
     }
 
-    /// Returns a page as it is stored. A page that was damaged in transit is not changed, so that the encoder rejects it.
+    /// Encrypts a page for storage, if there is a key. A page that was damaged in transit is returned unchanged, so that the
+    /// encoder rejects it.
     pub fn encrypt(&self, file: &str, page: &ShardPage) -> ShardPage {
         let mut stored = page.clone();
         if let Some(cipher) = self
@@ -71,7 +72,7 @@ impl Key {
         stored
     }
 
-    /// Returns a page as the node encoded it.
+    /// Decrypts a stored page, if there is a key. The result is the page as the node encoded it.
     ///
     /// # Errors
     /// If the page was encrypted with another key or for another file.

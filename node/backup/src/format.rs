@@ -28,7 +28,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 /// The version of every file in a backup.
 const FORMAT: u32 = 1;
 
-/// The version of `plan` and `manifest` if anything is encrypted or restricted. A reader of version 1 would ignore that.
+/// The version of `plan` and `manifest` if the backup contains encrypted or restricted data. A reader of version 1 would ignore
+/// these protections.
 const FORMAT_PROTECTED: u32 = 2;
 
 const MAGIC: &[u8; 8] = b"HansaRow";
@@ -54,7 +55,7 @@ pub struct Plan {
     pub id: u64,
     /// The ID of the source cluster.
     pub cluster_id: String,
-    /// The nodes that responded, with their incarnations. Another cluster with the same ID has none of them.
+    /// The nodes that responded, with their incarnations. The incarnations distinguish this cluster from another cluster with the same ID.
     pub nodes: BTreeMap<String, u32>,
     /// In a salvaged backup, which has no `nodes`: incarnations that the cluster's nodes may have.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -327,7 +328,7 @@ impl<W: Write> ShardEncoder<W> {
     /// Adds a page.
     ///
     /// # Errors
-    /// If the output fails, or the page was damaged in transit or could not be read back.
+    /// If the output fails, or the page was damaged in transit or is empty or too large.
     pub fn add(&mut self, page: &ShardPage) -> io::Result<()> {
         if xxh3_64(&page.page) != page.check {
             return Err(io::Error::other(

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::page::joined;
 use crate::undecided::Accepted;
 
-/// Whether all nodes respond in a majority of the keyspace's regions. Only such a majority has every key and every erasure.
+/// Whether a majority of the keyspace's regions respond with all of their nodes. Only such a majority has every key and every erasure.
 pub fn majority_responds(
     keyspace: &KeyspaceInfo,
     regions: &[RegionInfo],

@@ -41,7 +41,7 @@ impl Caller {
 #[derive(Debug)]
 pub(super) struct Shares {
     all: usize,
-    /// May exceed `all` after [`Shares::charge`].
+    /// The total amount that callers hold. It may exceed `all` after [`Shares::charge`].
     used: usize,
     held: BTreeMap<Caller, usize>,
 }

@@ -9,13 +9,13 @@ use hansa_consistency::unstable::{Reason, Refusal, Reply};
 use super::mailbox::ReplySender;
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// A disk failure that ends a life of the replica. The failed group and all later groups of that life fail
-/// together, because each group builds on the previous one.
+/// A disk failure. It ends the replica's current *life*, which began when the replica was last opened. The failed group and all
+/// later groups of that life fail together, because each group builds on the previous group.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     /// The life of the replica that the failure ends.
     pub(super) life: u64,
-    /// If known, the first group from which on no write was applied to the store.
+    /// The first group that is known not to have reached the store, if any. No later group has reached the store either.
     pub(super) unapplied_from: Option<u64>,
     pub(super) trouble: DiskTrouble,
     /// The message of the underlying error.
@@ -82,8 +82,8 @@ impl OpenRequest {
         let _ = self.reply_to.send(result);
     }
 
-    /// Fails the request, and reports whether it may have been applied. `leaked` is the newest group during
-    /// which a message that may carry a write was sent before the group was durable.
+    /// Fails the request, and reports whether it may have been applied. `leaked` is the newest group whose writes may have been
+    /// sent to a peer before they were durable.
     pub(super) fn fail(self, failure: &Failure, leaked: u64) {
         let untouched = failure
             .unapplied_from

@@ -25,7 +25,7 @@ pub(super) enum Output {
         open: OpenRequest,
         result: Result<Reply, Refusal>,
     },
-    /// A tip for change streams.
+    /// A position up to which change streams may read (`tips.rs`).
     Tip(Box<PendingTip>),
     /// Notifies a task that all earlier outputs have been sent.
     Flushed(oneshot::Sender<()>),
@@ -51,9 +51,9 @@ pub(super) struct Group {
     pub(super) number: u64,
     /// The life of the replica that produced the group; see [`Failure`].
     pub(super) life: u64,
-    /// The number of writes that its steps made. The writes themselves are among the driver's pending writes.
+    /// The number of writes that the group's steps made. The driver holds the writes themselves as pending writes.
     writes: usize,
-    /// The last of those writes to each key, from the handover until the store has applied them.
+    /// The group's last write to each key. Set from the handover to the pipeline until the store has applied the writes.
     pub(super) batch: Option<Arc<Vec<Write>>>,
     pub(super) sequence: BatchSequence,
     pub(super) outputs: Vec<Output>,

@@ -40,7 +40,7 @@ pub(super) enum Mail {
     /// A message from a peer.
     Received {
         envelope: Envelope,
-        /// The capacity that it takes until the driver calls [`Mailbox::free_room`].
+        /// The mailbox capacity that the message occupies until the driver calls [`Mailbox::free_room`].
         room: u32,
     },
     /// Any other event, which is passed to the core unchanged.
@@ -116,7 +116,7 @@ struct Inner {
     /// The bytes of each caller's waiting requests.
     shares: Shares,
     poked: bool,
-    /// Whether the end of the next commit pokes the driver.
+    /// Whether the end of the next commit wakes the driver.
     awaits_commit: bool,
     /// Whether the driver is waiting and has not been woken yet.
     is_asleep: bool,
@@ -286,12 +286,12 @@ impl Mailbox {
         self.wake(inner);
     }
 
-    /// Makes the end of the next commit poke the driver. A commit may have just ended, so the driver must then check again.
+    /// Makes the end of the next commit wake the driver. After this call, the driver must check whether a commit has just ended.
     pub(super) fn await_commit(&self) {
         self.lock().awaits_commit = true;
     }
 
-    /// Reports the end of a commit. It wakes the driver only if the driver has something to hand over.
+    /// Reports the end of a commit. This wakes the driver only if the driver has called [`Mailbox::await_commit`].
     pub(super) fn report_commit(&self) {
         let mut inner = self.lock();
         if std::mem::take(&mut inner.awaits_commit) {
@@ -300,9 +300,10 @@ impl Mailbox {
         }
     }
 
-    /// Moves up to `max` items into `into`. Waits at most `patience`, or forever if that is `None`, for the first item or a
-    /// poke. If `max` is 0, only a poke or the timeout ends the wait. Half of the `max` places are reserved for waiting
-    /// requests.
+    /// Moves up to `max` items into `into`. Half of that number is reserved for client requests.
+    ///
+    /// If the mailbox is empty or `max` is 0, first waits for an item that it can take, or for a call of [`Mailbox::poke`].
+    /// `patience` limits the wait, and `None` means no limit.
     pub(super) fn take(&self, into: &mut VecDeque<Mail>, max: usize, patience: Option<Duration>) {
         let mut inner = self.lock();
         let idle = |inner: &mut Inner| {
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_comes_out_in_order_and_in_bounded_turns() {
+    fn mail_is_taken_in_order_and_in_bounded_batches() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         (0..5).for_each(|node| mailbox.put(link_up(node)));
         let mut taken = VecDeque::new();
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_poke_ends_the_wait_of_a_full_driver_and_mail_does_not() {
+    fn a_driver_without_capacity_is_woken_by_an_explicit_signal_but_not_by_mail() {
         let mailbox = Arc::new(Mailbox::new(ROOM, ROOM));
         mailbox.put(link_up(0));
         let mut taken = VecDeque::new();
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_that_keeps_sleeping_after_mail_is_still_woken_by_a_poke() {
+    fn a_driver_without_capacity_can_still_be_woken_after_new_mail_has_arrived() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let until_asleep = || {
             while !mailbox.lock().is_asleep {
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_pokes_the_driver_only_if_the_driver_waits_for_it() {
+    fn a_commit_wakes_the_driver_only_if_the_driver_is_waiting_for_a_commit() {
         let mailbox = Mailbox::new(ROOM, ROOM);
         let is_poked_by_commit = || {
             mailbox.report_commit();

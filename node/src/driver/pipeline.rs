@@ -47,7 +47,7 @@ pub(super) struct GroupProgress {
     pub(super) released: AtomicU64,
     /// The store sequence in the sequence file.
     pub(super) sequence: AtomicU64,
-    /// The newest group during which a message that may carry a write was sent before the group was durable.
+    /// The newest group whose writes may have been sent to a peer before they were durable.
     pub(super) leaked: AtomicU64,
     /// Set when the driver is dropped without being stopped. No further effects are executed.
     pub(super) abandoned: AtomicBool,
@@ -57,12 +57,12 @@ pub(super) struct GroupProgress {
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The time ranges in which the replica may have lost writes, updated at the same time.
     pub(super) gaps: Mutex<Vec<Gap>>,
-    /// The failure of the newest life that failed.
+    /// The most recent failure that ended a life of the replica.
     failure: Mutex<Option<Failure>>,
 }
 
 impl GroupProgress {
-    /// Records a failure unless its life has already failed, and returns the failure that applies.
+    /// Records a failure, unless that life of the replica has already failed. Returns the first failure of that life.
     fn fail(&self, failure: Failure, mailbox: &Mailbox) -> Failure {
         let mut slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         match &*slot {
@@ -75,7 +75,7 @@ impl GroupProgress {
         }
     }
 
-    /// The failure of a life, if it has failed.
+    /// The failure that ended this life of the replica, if any.
     fn failure_of(&self, life: u64) -> Option<Failure> {
         let slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         slot.clone().filter(|failure| failure.life == life)
@@ -84,7 +84,7 @@ impl GroupProgress {
     /// Whether all groups before `open` are durable and released. A failed group is released too, possibly before the driver has
     /// read the failure from its mailbox.
     pub(super) fn has_completed_before(&self, open: &Group) -> bool {
-        // In this order: a failure is recorded before its group is released.
+        // Read `released` first, because a failure is recorded before its group is released.
         self.released.load(Ordering::Acquire) + 1 == open.number
             && self.failure_of(open.life).is_none()
     }
@@ -185,7 +185,7 @@ impl Pipeline {
         Ok(pipeline)
     }
 
-    /// Queues a group without blocking. An error gives the group back: the threads have ended early.
+    /// Queues a group without blocking. Returns the group as an error if the threads have ended early.
     pub(super) fn hand_over(&self, group: Group) -> Result<(), Box<Group>> {
         let mut queues = lock(&self.stages.queues);
         if self.stages.shared.progress.is_broken() {
@@ -224,7 +224,7 @@ impl Drop for Pipeline {
     }
 }
 
-/// Breaks the pipeline if its thread ends early, and drops the queued groups so that no request waits for them.
+/// Marks the pipeline as broken if a commit thread ends early, and drops the queued groups so that no request waits for them.
 struct BreakOnEarlyExit<'a>(&'a Stages);
 
 impl Drop for BreakOnEarlyExit<'_> {
@@ -393,7 +393,7 @@ impl Releaser {
 
     fn release(&mut self, (mut group, view): Committed) {
         let number = group.number;
-        // The group may have become durable after an earlier one of its life had failed here.
+        // This group fails even if it is durable, if an earlier group of the same life has failed in the release stage.
         let failed_before = || self.shared.progress.failure_of(group.life);
         group.failed = group.failed.take().or_else(failed_before);
         if group.failed.is_none() {
@@ -426,7 +426,8 @@ impl Releaser {
             .progress
             .released
             .store(number, Ordering::Release);
-        // Only now does the driver count the group as durable. An earlier step on these messages would wait for another group.
+        // Deliver the node's messages to itself only now that the driver counts the group as durable. If they were stepped
+        // earlier, their replies would have to wait for another group.
         for envelope in to_self {
             self.shared
                 .mailbox

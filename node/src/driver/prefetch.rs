@@ -81,16 +81,16 @@ struct Waiting {
     work: Work,
     since: Duration,
     lane: Option<Lane>,
-    /// A second lane, which the event leaves as soon as it is the first in it.
+    /// A second lane in which the event waits for earlier events. The event leaves this lane as soon as it reaches the front.
     gate: Option<Lane>,
     /// The position of a forwarded request among all forwarded requests.
     forward: Option<u64>,
     /// The reads that have not started, and the queue in which the event waits to start them.
     reads: VecDeque<Read>,
     queue: Option<Source>,
-    /// The number of its reads on the pool.
+    /// The number of the event's reads that are running on the pool.
     loading: usize,
-    /// The size of the records that were loaded for it.
+    /// The size of the records that were loaded for the event.
     bytes: usize,
 }
 
@@ -98,7 +98,7 @@ struct Waiting {
 struct Load {
     read: Read,
     waiters: Vec<Ticket>,
-    /// Whether its duration shows how fast the store is for requests and messages.
+    /// Whether the read's duration counts toward the store's measured speed. Background scans do not count.
     is_measured: bool,
 }
 
@@ -129,7 +129,7 @@ pub(super) struct Prefetch {
     bytes: usize,
 }
 
-/// Admission and order.
+/// Admitting events, and deciding the order in which they are stepped.
 impl Prefetch {
     pub(super) fn start(
         store: Arc<dyn Store>,
@@ -158,7 +158,7 @@ impl Prefetch {
         })
     }
 
-    /// Returns a new event if the driver can step it now, and keeps it otherwise.
+    /// Returns `work` if the driver can step it now. Otherwise keeps it as a waiting event.
     pub(super) fn admit(
         &mut self,
         work: Work,
@@ -175,7 +175,7 @@ impl Prefetch {
             }
             let is_behind = lane.as_ref().is_some_and(|it| self.lanes.contains_key(it));
             if is_behind && matches!(work, Work::Task(_)) {
-                // An equal task is waiting, and will do this work.
+                // The same task is already waiting, and will do this work.
                 return None;
             }
             is_first = !is_behind && gate.is_none() && self.may_overtake(forward);
@@ -238,7 +238,7 @@ impl Prefetch {
                 self.advance(ticket);
                 continue;
             }
-            // A forwarded request carries the time that it has left.
+            // A forwarded request carries its remaining time, so subtract the time that it has waited.
             if let Work::Message { envelope, .. } = &mut waiting.work
                 && let Message::Forward { request, .. } = &mut envelope.message
             {
@@ -318,7 +318,7 @@ impl Prefetch {
         })
     }
 
-    /// Whether a forwarded request may be stepped before the oldest one that waits.
+    /// Whether a forwarded request may be stepped before the oldest waiting forwarded request.
     fn may_overtake(&self, forward: Option<u64>) -> bool {
         let positions = forward.zip(self.forwards.keys().next());
         positions.is_none_or(|(position, oldest)| position < oldest + FORWARDS_OVERTAKING_MAX)
@@ -356,7 +356,7 @@ impl Prefetch {
         Some(waiting.work)
     }
 
-    /// Removes an event from a lane, and opens the gate for the events that only pass through the lane.
+    /// Removes an event from a lane. Events for which this lane is only a `gate` also leave it when they reach the front.
     fn leave(&mut self, lane: &Lane, ticket: Ticket) {
         remove_ticket(&mut self.lanes, lane, ticket);
         while let Some(first) = self.lanes.get(lane).and_then(BTreeSet::first).copied() {
@@ -371,7 +371,7 @@ impl Prefetch {
     }
 }
 
-/// Reads.
+/// Starting and completing the reads of waiting events.
 impl Prefetch {
     /// Puts an event in its queue if it has reads to start, or among the candidates if all of its reads have ended.
     fn advance(&mut self, ticket: Ticket) {
@@ -383,7 +383,7 @@ impl Prefetch {
                 self.candidates.push_back(ticket);
             }
         } else if waiting.queue.is_none() {
-            // An event with pages must not queue behind one that waits for those pages to be released.
+            // An event that holds pages uses a separate queue. Otherwise it could queue behind an event that waits for those pages.
             let source = match self.cache.has_pages(ticket) {
                 true => Source::Node,
                 false => waiting.work.source(),
@@ -395,8 +395,9 @@ impl Prefetch {
 
     /// Starts as many queued reads as the pool has threads for.
     ///
-    /// While the driver cannot step, no event releases its records, so loading pauses at a limit. It pauses only if an event may be
-    /// ready, because that makes the driver take another turn as soon as it can step again.
+    /// While the driver cannot step, no event releases its records, so loading pauses at a memory limit. Loading pauses only if
+    /// an event may be ready. That event makes the driver take another turn, and so resume loading, as soon as it can step
+    /// again.
     pub(super) fn dispatch(&mut self, can_step: bool) {
         if !can_step && self.bytes >= PREFETCH_AHEAD_BYTES_MAX && self.may_be_ready() {
             return;

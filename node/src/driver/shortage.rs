@@ -6,8 +6,8 @@
 //! | Below three quarters of it | Also messages from peers that bring data |
 //! | Below half of it | Every write (see *Disk failures* in `driver.rs`) |
 //!
-//! Its own writes stop first, so a node normally stays in the first row. It then keeps voting, and can delete rows. It can purge
-//! keyspaces in the second row too.
+//! A node rejects client writes first, so its free space normally stays above three quarters of the reserve. At that level, the
+//! node keeps voting and can delete rows. It can purge keyspaces until the free space falls below half of the reserve.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::{Command, Message, Reason, Refusal};
@@ -52,7 +52,7 @@ pub(super) fn is_severe((free, reserve): Shortage) -> bool {
     free < reserve / 4 * 3
 }
 
-/// States the shortage, as a continuation of "the disk is full".
+/// Describes the shortage. The text is appended to "the disk is full".
 pub(super) fn figures((free, reserve): Shortage) -> String {
     format!(
         " ({} MiB are free, and writes need {} MiB)",

@@ -58,7 +58,7 @@ impl Tip {
     /// Returns this tip limited to the timestamps `until`, for one node's share of a page.
     pub(crate) fn between(&self, from: &Context, until: &Context, room: usize) -> Arc<Tip> {
         let mut resolved = self.resolved.between(from, until);
-        // A tip that ends earlier is staler by the same amount.
+        // The staleness grows by the amount by which the timestamps were lowered.
         let sooner = self.resolved.times.iter();
         let sooner =
             sooner.map(|(region, it)| it.ms().saturating_sub(resolved.times.get(region).ms()));
@@ -158,7 +158,7 @@ impl Listeners {
         self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
     }
 
-    /// Returns the tips to publish with the group that completes all steps so far.
+    /// Returns the tips that are due. They must be published with the group that contains the latest step.
     pub(super) fn due(&mut self, replica: &Replica, now: Now) -> Vec<PendingTip> {
         self.all.retain(|it| !it.to.is_closed());
         let may_have_moved = std::mem::take(&mut self.may_have_moved);

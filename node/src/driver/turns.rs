@@ -464,8 +464,9 @@ impl Turns {
         }
     }
 
-    /// Whether the pipeline takes the open group now: when the disk is idle, and a full group also during the previous sync. If not,
-    /// the end of that sync wakes the driver, provided that the driver has something to hand over.
+    /// Whether the pipeline accepts the open group now. It accepts any group while the disk is idle, and a full group even
+    /// during the previous sync. If the result is `false` and the driver has something to hand over, the end of that sync wakes
+    /// the driver.
     fn may_hand_over(&self) -> bool {
         let room = match self.open.is_full() {
             true => GROUPS_IN_FLIGHT_MAX as u64,
@@ -814,7 +815,7 @@ impl Turns {
     fn probe(&self) -> Result<(), StoreError> {
         let store = &self.shared.store;
         match store.room_for(GROUP_BYTES_MAX as u64) {
-            // A node that has half of its reserve can delete data.
+            // Half of the reserve is enough, because the node can then delete data.
             Err(StoreError::Full { .. })
                 if store.shortage().is_some_and(|(free, reserve)| {
                     free >= untouchable(reserve) + GROUP_BYTES_MAX as u64

@@ -7,7 +7,7 @@ use hansa_proto::v1::{Standing, StatusReply};
 /// Nodes by name, each with its region and whether it is up.
 pub(super) type NodesByName<'a> = BTreeMap<&'a str, (&'a str, bool)>;
 
-/// The part that a node has in the cluster's quorums.
+/// A node's role in the cluster's quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Role {

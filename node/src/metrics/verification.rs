@@ -18,7 +18,7 @@ use crate::lock::lock;
 /// The shortest time for which the result of a check of the files counts as recent.
 const VERDICT_RECENT_MIN: Duration = Duration::from_secs(8);
 
-/// The result also counts as recent for this many times as long as the check took, so that checks take little of the disk's time.
+/// A result also counts as recent for this multiple of the check's duration, so that checks take little of the disk's time.
 const VERDICT_RECENT_FACTOR: u32 = 20;
 
 /// The result of a check of all tables.
@@ -36,11 +36,11 @@ pub(crate) struct VerificationMetrics {
     pub(crate) scrub_progress: Gauge<f64, AtomicU64>,
     pub(crate) scrub_completed: Gauge,
     store_damaged: Gauge,
-    /// The description of that damage, for the node's status.
+    /// A description of the damage that repair cannot fix, for the node's status.
     damage: Mutex<Option<String>>,
-    /// The last result of a check at full speed, when it ended, and for how long it counts as recent.
+    /// The last full-speed check: its result, its end time, and how long the result counts as recent.
     verdict: Mutex<Option<(Verdict, Instant, Duration)>>,
-    /// Whether a peer waits for such a check.
+    /// Whether a peer is waiting for a full-speed check.
     pub(crate) is_check_wanted: AtomicBool,
     store_healed: Gauge,
     /// Describes the damaged files that the node has replaced, for its status.
@@ -70,7 +70,7 @@ impl VerificationMetrics {
         *lock(&self.damage) = damage;
     }
 
-    /// Describes that damage.
+    /// Describes the damage that repair cannot fix, if there is any.
     pub(crate) fn damage(&self) -> Option<String> {
         lock(&self.damage).clone()
     }
@@ -99,7 +99,7 @@ impl VerificationMetrics {
             .map(|it| it.0)
     }
 
-    /// Sets the directories that keep the files that the node has replaced, oldest first. Reads the disk.
+    /// Records the directories that hold the damaged files that the node has replaced, oldest first. Reads the disk.
     pub(crate) fn set_healed(&self, directories: &[PathBuf]) {
         self.store_healed.set(directories.len() as i64);
         let advice = directories.last().map(|newest| {
@@ -114,7 +114,7 @@ impl VerificationMetrics {
         *lock(&self.healed) = advice.unwrap_or_default();
     }
 
-    /// Advises the operator about those files. Empty if there are none.
+    /// Advice for the operator about the damaged files that the node has replaced. Empty if there are none.
     pub(crate) fn healed(&self) -> String {
         lock(&self.healed).clone()
     }

@@ -64,7 +64,7 @@ pub(super) struct Check<'a> {
     /// The number of keyspaces in the topology.
     pub(super) keyspaces: usize,
     pub(super) verification: Verification,
-    /// Whether the node heals later. A full verification would fail.
+    /// Whether the store has damaged tables that the node will heal later. A full verification would then fail.
     pub(super) has_damaged_tables: bool,
 }
 
@@ -94,8 +94,9 @@ impl Check<'_> {
         Ok(is_full)
     }
 
-    /// The metadata, and the keyspaces that lack a data key. Such a keyspace is new and empty, unless the `keys` file is an
-    /// older copy. The node must not replace the missing key in that case.
+    /// The key ranges that every startup verifies: the metadata, and the keyspaces that lack a data key. Such a keyspace is new
+    /// and empty, unless the `keys` file is an older copy. In that case, the node must not create a new key in place of the
+    /// missing key.
     fn essential_ranges(&self) -> Vec<(Family, Vec<u8>)> {
         let mut ranges = vec![(Family::Meta, Vec::new())];
         let overview = self.keys.map(Keyring::overview);
@@ -129,7 +130,7 @@ fn reason_to_read_all(check: &Check<'_>) -> Option<&'static str> {
     }
 }
 
-/// Rejects a record of a later version of the core by name. The core itself could only report the record as damaged.
+/// Reports a record from a later version of the core as a newer format. The core itself could only report the record as damaged.
 fn known_format(family: Family, value: &Bytes) -> Result<(), StoreError> {
     match Decoder::record(value) {
         Err(DecodeError::NewerFormat { found }) => Err(StoreError::NewerFormat {

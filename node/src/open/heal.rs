@@ -48,13 +48,13 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How a startup treats damaged tables.
 #[derive(Clone, Debug)]
 pub(crate) enum Healing {
-    /// They are treated like any other damage.
+    /// Damaged tables are treated like any other damage.
     Never,
-    /// The node heals now only if that costs nothing, or if the operator has passed `--rebuild`.
+    /// The node heals now only if it has to discard nothing, or if the operator has passed `--rebuild`.
     IfHarmless,
     /// The node cannot serve with its damage, so it heals now if peers have the data.
     Necessary,
-    /// The running node has found these tables, and its peers are healthy.
+    /// The node found these damaged tables before it restarted, and its peers are healthy.
     Approved(Vec<DamagedTable>),
 }
 

@@ -165,7 +165,7 @@ fn refusal(result: Result<Node, OpenError>) -> String {
 }
 
 #[test]
-fn a_clean_restart_keeps_the_incarnation_and_counts_a_start() {
+fn a_clean_restart_keeps_the_incarnation_and_raises_the_start_number() {
     let fixture = Fixture::new();
     let first = fixture.used();
     let again = fixture.open().unwrap();
@@ -533,7 +533,7 @@ mod mutants {
     }
 
     #[test]
-    fn start_numbers_repeat_on_a_copied_directory_if_they_are_counted() {
+    fn a_copied_directory_repeats_start_numbers_if_they_are_simply_incremented() {
         let fixture = Fixture::new();
         let before = fixture.used();
         let path = fixture.path("identity");

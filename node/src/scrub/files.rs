@@ -1,7 +1,8 @@
 //! The scrub's check of the engine's files.
 //!
-//! The check runs slowly at the start of each pass. It runs at full speed after a read or a compaction has failed, because the node may
-//! be unable to serve until it has healed, and when a peer that wants to heal depends on this node's files.
+//! The check runs slowly at the start of each pass. It runs at full speed after a read or a compaction has failed, because the
+//! node may be unable to serve until it has healed. It also runs at full speed when a peer wants to heal and depends on this
+//! node's files.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -36,7 +37,7 @@ pub(super) struct FileChecks {
     pub(super) has_damage: bool,
     /// Whether something has failed since the last check.
     is_due: bool,
-    /// Failures that persist cause no further check before this time.
+    /// The earliest time at which a persisting failure triggers another check.
     rests_until: Instant,
     was_poisoned: bool,
     /// Whether the last listing showed directories of damaged files.
@@ -58,7 +59,7 @@ impl FileChecks {
 fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
     let mut verdict = Verdict::default();
     for table in tables {
-        // A node that has lost no record is about to restart.
+        // A damaged table without lost records counts too, because the node is about to restart and replace it.
         verdict.has_other_damage |=
             table.lost.is_empty() || table.lost.iter().any(|it| it.family != Some(Family::Data));
         let has_lost_rows = |shard: &&ShardId| table.lost.iter().any(|it| it.overlaps(**shard));
@@ -167,7 +168,7 @@ impl Worker {
     fn report_tables(&mut self, tables: Vec<DamagedTable>, table_bytes: u64) {
         let had_damage = std::mem::replace(&mut self.files.has_damage, !tables.is_empty());
         if tables.is_empty() {
-            // A compaction may have dropped the table.
+            // A compaction may have dropped the damaged table since the last check.
             if had_damage {
                 self.parts.metrics.verification.set_damage(None);
                 self.parts.healable.send_replace(None);
@@ -191,7 +192,7 @@ impl Worker {
                 .any(|it| *it == self.parts.node)
         });
         let held: BTreeSet<ShardId> = held.collect();
-        // A store that is moved aside needs no copy, but its replacement needs the same space.
+        // A rebuild moves the store aside instead of copying it, but the new store needs as much space as a copy of all shards.
         let shards = match remedy.cure {
             Some(Cure::Discard(discard)) => discard.shards,
             _ => held.clone(),

@@ -1,7 +1,7 @@
 //! Accepts connections, up to a limit, because each connection costs a file descriptor and buffers.
 //!
-//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected. The HTTP
-//! listener keeps some of its places as a *reserve* for probes, which it uses only while all other places are taken
+//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected. The HTTP listener
+//! keeps some of its connection slots as a *reserve* for probes, which it uses only while all other slots are taken
 //! (`http/probes.rs`).
 //!
 //! If the cluster has certificates, each TLS handshake runs in its own task and must finish within
@@ -40,7 +40,7 @@ use crate::metrics::Metrics;
 /// The pause after a failed `accept`, which usually means that file descriptors have run out.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// One in this many places of the HTTP listener is reserved for probes.
+/// One in this many connection slots of the HTTP listener is reserved for probes.
 const RESERVE_DIVISOR: usize = 16;
 
 /// The TCP keepalive settings: after a minute of silence, three probes ten seconds apart.
@@ -102,7 +102,7 @@ pub(super) struct Bounded {
     /// The listener's name in metrics and logs.
     name: &'static str,
     room: Arc<Semaphore>,
-    /// The places that are used only while `room` has none.
+    /// The reserved connection slots, which are used only while `room` has no free slot.
     reserve: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     pause: Option<Pin<Box<Sleep>>>,
@@ -136,7 +136,7 @@ impl Bounded {
         })
     }
 
-    /// Moves some of the listener's places to its reserve.
+    /// Moves some of the listener's connection slots to its reserve.
     pub(super) fn with_reserve(self) -> Bounded {
         let places = self.room.available_permits().div_ceil(RESERVE_DIVISOR);
         self.reserve.add_permits(self.room.forget_permits(places));
@@ -163,7 +163,7 @@ impl Bounded {
                     };
                     // Otherwise a reply may wait for the TCP acknowledgement of the previous reply.
                     let _ = stream.set_nodelay(true);
-                    // A host that has vanished must not keep its place, even if it has no open request.
+                    // A host that has vanished must not keep its connection slot, even if it has no open request.
                     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&probes());
                     let Some(entrance) = self.entrance.clone() else {
                         let stream = Either::Left(stream);
@@ -182,7 +182,7 @@ impl Bounded {
         }
     }
 
-    /// Takes an ordinary place, or else a place in the reserve.
+    /// Takes an ordinary connection slot, or else a slot in the reserve.
     fn take_place(&self) -> Option<Counted> {
         let take = |places: &Arc<Semaphore>| Arc::clone(places).try_acquire_owned().ok();
         let (room, expiry) = match take(&self.room) {
@@ -298,7 +298,7 @@ struct Counted {
     metrics: Arc<Metrics>,
     /// Whether the connection uses plain text although the cluster has certificates.
     is_plain: bool,
-    /// For a place in the reserve, the end of the connection. An idle client must not keep such a place.
+    /// For a reserved slot, the timer that ends the connection. An idle client must not keep such a slot.
     expiry: Option<Pin<Box<Sleep>>>,
     _room: OwnedSemaphorePermit,
 }

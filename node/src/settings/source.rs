@@ -269,8 +269,7 @@ impl Partial {
         }
     }
 
-    /// The location of a value, or of a nested value such as `dial.NAME`. For a missing value, the place where
-    /// it belongs in the file.
+    /// The location of a value, or of a nested value such as `dial.NAME`. For a missing value, the place in the file where it belongs.
     pub(super) fn place(&self, field: &str) -> Place {
         let name = field.split('.').next().unwrap_or(field);
         match self.given.get(name) {

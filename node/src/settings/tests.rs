@@ -45,7 +45,7 @@ fn the_examples_are_valid_and_show_every_setting() {
 }
 
 #[test]
-fn flag_beats_environment_beats_file_beats_default_and_origins_are_kept() {
+fn precedence_is_flag_then_environment_then_file_then_default() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("t.toml"), TOPOLOGY_EXAMPLE).unwrap();
     let text = "node = \"us-east-1\"\ntopology = \"t.toml\"\nlisten = \"127.0.0.1:1\"\nlog_level = \"warn\"\n\
@@ -82,7 +82,7 @@ fn flag_beats_environment_beats_file_beats_default_and_origins_are_kept() {
 }
 
 #[test]
-fn bad_values_name_their_place() {
+fn errors_for_invalid_values_give_their_location() {
     let path = Path::new("node.toml");
     let unknown = Partial::file_text(path, "node = \"a\"\nlissten = \"b\"\n").unwrap_err();
     let text = unknown.to_string();
@@ -129,7 +129,7 @@ fn bad_values_name_their_place() {
 }
 
 #[test]
-fn topology_problems_name_line_and_field() {
+fn topology_errors_give_the_line_and_the_field() {
     let cases = [
         (
             "type = \"set\"",
@@ -248,7 +248,7 @@ fn a_topology_with_zero_or_seventeen_regions_is_rejected() {
 }
 
 #[test]
-fn one_socket_for_two_listeners_is_refused() {
+fn two_listeners_cannot_share_an_address() {
     let mut settings = Settings::new("us-east-1", "d".into(), topology()).unwrap();
     settings.peer_listen = settings.listen;
     let text = settings.check().unwrap_err().to_string();
@@ -262,7 +262,7 @@ fn one_socket_for_two_listeners_is_refused() {
 }
 
 #[test]
-fn unknown_nodes_are_refused() {
+fn unknown_nodes_are_rejected() {
     assert!(Settings::new("mars-1", "d".into(), topology()).is_err());
     let mut settings = Settings::new("us-east-1", "d".into(), topology()).unwrap();
     settings.dial.insert("mars-1".to_owned(), "h:1".to_owned());
@@ -273,7 +273,7 @@ fn unknown_nodes_are_refused() {
 }
 
 #[test]
-fn names_are_numbered_in_file_order_and_back() {
+fn names_map_to_numbers_in_file_order_and_numbers_map_back_to_names() {
     let names = Names::new(&topology()).unwrap();
     assert_eq!(names.region("eu-central"), Some(RegionId(1)));
     assert_eq!(names.region_name(RegionId(2)), "ap-northeast");

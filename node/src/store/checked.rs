@@ -357,7 +357,7 @@ impl<R: RawStore> Store for Checked<R> {
     fn housekeep(&self) -> Result<(), StoreError> {
         self.refuse_if_poisoned()?;
         self.raw.housekeep()?;
-        // Only updates the result of `shortage`.
+        // This call only refreshes the value that `shortage` returns.
         let _ = self.room_for(0);
         Ok(())
     }

@@ -14,8 +14,8 @@ use hansa_consistency::port::Family;
 use super::directory::{db_of, lock};
 use super::{Engine, StoreError, fjall};
 
-/// Receives the number of bytes of each piece that was read, and can pause or end the search. After damage was found, it
-/// receives 0, so that the search ends soon.
+/// A callback that receives the size of each piece that was read, and can pause or end the search. Once damage has been found,
+/// it receives 0, so that it stops pausing and the search ends soon.
 pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
 
 /// Keys whose newest records may be lost. Both bounds are inclusive, and `None` is unbounded.
@@ -45,7 +45,7 @@ pub(crate) struct DamagedTable {
     pub(crate) lost: Vec<LostRange>,
     pub(super) family: Option<Family>,
     pub(super) id: u64,
-    /// Whether the file is an intact table, but not the one that belongs here.
+    /// Whether the file is intact, but contains a different table than the manifest lists.
     pub(crate) is_foreign: bool,
 }
 

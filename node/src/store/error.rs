@@ -8,7 +8,7 @@ use rustix::io::Errno;
 
 use super::Engine;
 
-/// The operation that errors about a missing encryption key report.
+/// The operation that is named in errors about a missing encryption key.
 const NO_KEY: &str = "encryption at rest";
 
 /// An error of a store. No message contains a key or a value.

@@ -67,8 +67,9 @@ use super::raw::{RawBatch, RawStore, RawView, Room, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 use crate::lock::lock;
 
-/// The engine's background threads. The first one compacts nothing: it hands such work back to the others, and spins while all of
-/// them are busy. Rows and logs often have long compactions at the same time, so there are enough threads to leave one idle.
+/// The number of the engine's background threads. The first thread passes compactions to the other threads, and spins while all
+/// of them are busy. Rows and logs often have long compactions at the same time, so the number is high enough to leave one
+/// thread idle.
 const WORKERS: usize = 5;
 
 /// How long `maintain` waits for a write buffer to be flushed.
@@ -104,7 +105,7 @@ pub(super) struct FjallStore {
     /// Set when a read fails in a way that indicates a damaged file.
     is_suspect: Arc<AtomicBool>,
     has_keys: bool,
-    /// By family.
+    /// The key ranges that compaction may drop, by family.
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
     tuning: Tuning,
     /// The free disk space that the next compactions may need, as of the last housekeeping.
@@ -198,7 +199,7 @@ impl FjallStore {
         if let Some((_, last_write)) = families.find(|it| it.0 == keyspace) {
             last_write.fetch_max(self.db.seqno(), Ordering::Relaxed);
         }
-        // Synced at once, because the marker of the next batch may state that all earlier batches are.
+        // Sync immediately, because the marker of the next batch may state that all earlier batches are synced.
         let mut batch = self.db.batch().durability(Some(PersistMode::SyncData));
         batch.remove(keyspace, &NOWHERE[..]);
         batch.commit().map_err(|error| failure("writing", error))?;

@@ -83,7 +83,7 @@ pub(crate) struct Overview {
 pub(crate) struct KeyInfo {
     pub(crate) id: u32,
     pub(crate) keyspace: Option<KeyspaceId>,
-    /// Unix time, seconds.
+    /// When the key was created, in Unix seconds.
     pub(crate) made_at: u64,
     pub(crate) is_current: bool,
 }

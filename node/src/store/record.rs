@@ -133,7 +133,7 @@ fn decrypt(keys: Option<&Keyring>, place: &[u8], stored: &[u8]) -> Result<Bytes,
     })
 }
 
-/// Inverts every bit. This stands in for the next format until a real one exists, so a reader that ignores the format gets garbage.
+/// Inverts every bit. Upgrade tests use this as the encoding of a simulated next format, so a reader that ignores the format gets garbage.
 fn turn(payload: &[u8]) -> Bytes {
     payload.iter().map(|byte| !byte).collect()
 }

@@ -22,7 +22,7 @@ pub(crate) struct SalvageReader<'a> {
 /// The damage of a store.
 pub(crate) struct Losses {
     pub(crate) ranges: Vec<LostRange>,
-    /// Describes the damage that may have cost any record.
+    /// Descriptions of damage that is not limited to a key range, so any record may be lost.
     pub(crate) problems: Vec<String>,
 }
 

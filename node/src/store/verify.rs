@@ -26,10 +26,10 @@ const LOOKUP_EVERY: u64 = 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Verification {
-    /// The metadata. All records only if the store is small, or if there is a reason to read them.
+    /// Verifies the metadata. Verifies all records only if the store is small, or if there is a reason to read them.
     #[default]
     Auto,
-    /// All records.
+    /// Verifies all records.
     Full,
 }
 

@@ -21,7 +21,7 @@ const RECORD_BYTES: usize = 160;
 
 #[derive(Debug)]
 struct Cached {
-    /// Stored so that a table can grow, and a record can change its generation, without reading the key again.
+    /// The key's hash. It is stored so that a table can grow, and a record can change its generation, without reading the key again.
     hash: u64,
     /// A copy, because a caller's key may be part of a large network buffer.
     key: Box<[u8]>,

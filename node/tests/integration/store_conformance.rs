@@ -19,7 +19,7 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn the_last_write_of_a_batch_counts() {
+            fn the_last_write_to_a_key_in_a_batch_wins() {
                 cases::last_write_counts(&cases::Bench::new($engine));
             }
 
@@ -39,7 +39,7 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn a_visitor_may_write() {
+            fn a_scan_callback_may_write_to_the_store() {
                 cases::visitor_may_write(&cases::Bench::new($engine));
             }
 
@@ -49,7 +49,7 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn random_batches_match_a_map() {
+            fn random_batches_give_the_same_contents_as_a_reference_map() {
                 cases::random_batches(&cases::Bench::new($engine));
             }
         }
@@ -78,7 +78,7 @@ macro_rules! durability {
             }
 
             #[test]
-            fn twenty_kills_lose_and_tear_nothing() {
+            fn twenty_kills_cause_no_lost_or_torn_batch() {
                 crash::kills($engine);
             }
 

@@ -30,7 +30,7 @@ use crate::store::overlay::Pending;
 use crate::store::warm::Warm;
 use crate::store::{StoreError, View, VisitEach};
 
-/// Pages of one event. The limit ends a prediction whose ranges keep changing.
+/// The most pages that one event may load. The limit ends a prediction whose ranges keep changing.
 const EVENT_PAGES_MAX: usize = 32;
 
 struct Pin {
@@ -58,7 +58,7 @@ struct Page {
     load: Option<LoadId>,
     /// Whether the read stopped at a limit, so that a further page can continue it.
     has_more: bool,
-    /// `None` is a deleted record.
+    /// The page's records by key. `None` marks a deleted record.
     records: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -148,8 +148,8 @@ impl Cache {
         self.warm.put(family, key, value);
     }
 
-    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. If that is
-    /// `fresh`, the caller must start the load.
+    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. If the
+    /// returned ID is `fresh`, the caller must start that load.
     pub(super) fn hold(&mut self, ticket: Ticket, read: &Read, fresh: LoadId) -> Option<LoadId> {
         match read {
             Read::Record(family, key) => {
@@ -184,8 +184,8 @@ impl Cache {
         }
     }
 
-    /// Takes the result of a load. Discards it if a write has overtaken it, or if its pin or page was released: the cache has then
-    /// not tracked the writes since the load began.
+    /// Stores the result of a load. Discards the result if a newer write has replaced it. Also discards it if its pin or page
+    /// was released, because the cache may then have missed writes during the load.
     pub(super) fn loaded(&mut self, id: LoadId, read: &Read, outcome: Outcome) {
         match read {
             Read::Record(family, key) => {

@@ -41,7 +41,7 @@ pub(in crate::driver) struct Meter {
 }
 
 impl Meter {
-    /// A store that has data starts as slow, because the caches may be empty.
+    /// Creates a meter. A store that has data initially counts as slow, because the caches may be empty.
     pub(in crate::driver) fn new(has_data: bool) -> Meter {
         Meter {
             debt: if has_data { SLOW_DEBT } else { Duration::ZERO },

@@ -28,8 +28,8 @@ use crate::driver::Caller;
 pub(super) enum Lane {
     Key(Bytes),
     Peer(NodeId),
-    /// An event enters this lane through the sender's lane. It waits for the earlier events of that lane, but does not delay the
-    /// later ones.
+    /// Pulls, transfers and repairs for one sender and shard. Such an event also waits for the earlier events in the sender's
+    /// `Peer` lane, but does not delay later events in that lane.
     Bulk(NodeId, Option<ShardId>),
     Task(BackgroundTask),
 }

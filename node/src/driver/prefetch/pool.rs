@@ -78,7 +78,7 @@ struct Shared {
     queue: Mutex<VecDeque<(LoadId, Read)>>,
     queued: Condvar,
     completions: Mutex<Vec<Completion>>,
-    /// Set under the lock of `queue`, so that no thread misses it.
+    /// Set while `queue` is locked, so that no thread misses the change.
     is_stopping: AtomicBool,
 }
 

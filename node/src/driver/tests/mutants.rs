@@ -31,31 +31,31 @@ fn a_skipped_sync_is_caught() {
 }
 
 #[test]
-fn a_vote_ahead_of_the_sequence_file_is_caught() {
+fn a_vote_sent_before_the_sequence_file_is_synced_is_caught() {
     let mutant = DiskMutant::SequenceNotSynced;
     assert!(fails(mutant, config(), votes_wait_for_the_sequence_file));
 }
 
 #[test]
-fn a_claim_ahead_of_its_sync_is_caught() {
+fn a_repeated_acknowledgement_sent_before_the_sync_is_caught() {
     let mutant = DiskMutant::ClaimsIgnored;
     assert!(fails(mutant, pair(false), a_repeated_entry_is_acknowledged));
 }
 
 #[test]
-fn an_answer_ahead_of_its_sync_is_caught() {
+fn a_reply_sent_before_its_sync_is_caught() {
     let mutant = DiskMutant::RepliedBeforeSync;
     assert!(fails(mutant, config(), the_power_is_cut));
 }
 
 #[test]
-fn a_message_ahead_of_its_sync_is_caught() {
+fn a_message_sent_before_its_sync_is_caught() {
     let mutant = DiskMutant::SentBeforeSync;
     assert!(fails(mutant, pair(false), a_repeated_entry_is_acknowledged));
 }
 
 #[test]
-fn a_change_ahead_of_its_sync_is_caught() {
+fn a_change_published_before_its_sync_is_caught() {
     let (mutant, config) = (DiskMutant::TipBeforeSync, tips::with_history());
     assert!(fails(mutant, config, tips::a_change_waits_for_its_sync));
 }
@@ -71,12 +71,12 @@ async fn every_answer_has_a_sync_of_its_own(fixture: Fixture) {
 }
 
 #[test]
-fn a_sync_skipped_at_times_is_caught() {
+fn an_occasionally_skipped_sync_is_caught() {
     let scenario = every_answer_has_a_sync_of_its_own;
     assert!(fails(DiskMutant::SyncSkippedAtTimes, config(), scenario));
 }
 
 #[tokio::test]
-async fn with_all_rules_in_force_every_answer_has_a_sync() {
+async fn without_mutants_every_write_is_synced_before_its_reply() {
     every_answer_has_a_sync_of_its_own(Fixture::new()).await;
 }

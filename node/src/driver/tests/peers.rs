@@ -141,7 +141,8 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
         handle.deliver(entry.clone(), 0).await;
     }
     applied(&handle, 1).await;
-    // A pull claims nothing, so it does not wait for the disk. It proves that the earlier messages were stepped.
+    // A pull states nothing about stored data, so it does not wait for the disk. Seeing the pull proves that the earlier
+    // messages were stepped.
     handle.deliver(pushed(9), 0).await;
     fixture.sent.wait_for("pull").await;
     assert_eq!(fixture.sent.count("acknowledge"), 0, "before the sync");
@@ -168,8 +169,8 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
     assert!(is_waiting(&mut write).await);
-    // Wait longer than the heartbeat interval, after which entries are resent. The traffic keeps the clock's bound
-    // current, so that the step that resends writes nothing itself.
+    // Wait longer than the heartbeat interval, after which entries are resent. The traffic keeps the clock's stored upper bound
+    // current, so the step that resends the entry writes nothing.
     for _ in 0..130 {
         handle.deliver(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -253,7 +254,7 @@ async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
 }
 
 #[tokio::test]
-async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
+async fn a_promise_is_sent_before_its_sync_but_an_acceptance_waits_for_its_sync() {
     use hansa_consistency::configuration::FORMAT_3;
     use hansa_consistency::message::Vote;
 
@@ -270,7 +271,8 @@ async fn a_promise_leaves_before_its_sync_and_an_acceptance_after() {
     };
     handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
-    // A promise does wait if the clock has passed its synced bound, which can happen in any one round on a busy machine.
+    // A promise must wait for a sync if the clock has passed its stored upper bound. On a busy machine, that can happen in any
+    // round, so the test tries many rounds.
     for round in 0..200 {
         let vote = Vote {
             row: row(&format!("key {round}")),

@@ -241,7 +241,7 @@ async fn requests_for_one_key_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_prefetched_page_includes_the_writes_that_overtook_it() {
+async fn a_prefetched_page_includes_the_writes_made_while_it_was_loading() {
     let fixture = slow(config());
     let gate = &fixture.store.gate;
     let driver = fixture.start();
@@ -351,7 +351,7 @@ async fn a_power_cut_keeps_acknowledged_writes_that_were_prefetched() {
 }
 
 #[tokio::test]
-async fn a_vote_overtakes_log_entries_which_keep_their_order() {
+async fn a_vote_overtakes_waiting_log_entries_and_the_entries_keep_their_order() {
     let fixture = slow(pair(true));
     let gate = &fixture.store.gate;
     let driver = fixture.start();
@@ -422,7 +422,7 @@ async fn a_background_scan_does_not_delay_requests() {
 }
 
 #[tokio::test]
-async fn a_forwarded_request_is_answered_however_many_arrive_while_it_waits() {
+async fn a_waiting_forwarded_request_is_answered_even_if_many_later_requests_arrive() {
     const FORWARDS: usize = 4200;
     let fixture = slow(pair(false));
     let gate = &fixture.store.gate;

@@ -24,13 +24,13 @@ const FILE: &str = "healing";
 /// A healing in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::open) struct Intent {
-    /// The number of the startup that began it.
+    /// The number of the startup that began the healing.
     start: u64,
     pub(super) cure: Cure,
 }
 
 impl Intent {
-    /// Adds a cure to that of an interrupted healing.
+    /// Creates the intent for `cure`, and merges in the cure of an interrupted healing, if there is one.
     pub(super) fn joined(interrupted: Option<Intent>, start: u64, cure: Cure) -> Intent {
         let Some(earlier) = interrupted else {
             return Intent { start, cure };

@@ -28,7 +28,7 @@ pub(crate) enum Cure {
 /// The consequences of some damaged tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Remedy {
-    /// `None` if the node cannot continue with this store, and its peers cannot replace it.
+    /// The data to discard. `None` if the node cannot continue with this store, and its peers cannot replace the store.
     pub(crate) cure: Option<Cure>,
     /// The affected shards that have no other voter.
     pub(crate) only_copy: BTreeSet<ShardId>,
@@ -77,7 +77,8 @@ impl Remedy {
         for range in tables.iter().flat_map(|it| &it.lost) {
             let family = match range.family {
                 Some(Family::Ledger) => continue,
-                // The keys of the metadata are ASCII. The store's own keys follow them, and their loss is harmless.
+                // The core's metadata keys are ASCII. The store's internal keys sort after them, and losing those internal keys
+                // is harmless.
                 Some(Family::Meta)
                     if range
                         .from

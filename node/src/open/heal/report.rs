@@ -35,7 +35,7 @@ pub struct LostKeys {
 }
 
 impl LostKeys {
-    /// Splits the ranges that have lost rows by shard.
+    /// Splits the key ranges that have lost rows at the shard boundaries.
     pub(crate) fn of<'a>(
         ranges: impl Iterator<Item = &'a LostRange>,
         shards: impl Iterator<Item = &'a ShardId> + Clone,

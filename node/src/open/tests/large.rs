@@ -87,7 +87,7 @@ fn startup_reads_the_rows_only_on_request_or_suspicion_and_never_forgets_damage(
 }
 
 #[test]
-fn a_short_check_detects_a_lost_tail() {
+fn a_partial_startup_check_detects_a_truncated_store() {
     let fixture = Fixture::new();
     fill(&mut fixture.open().unwrap());
     let mut sequence = SequenceFile::open(&fixture.path("sequence")).unwrap();

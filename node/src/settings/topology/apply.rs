@@ -252,7 +252,7 @@ fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefuse
 
 /// Checks the time to live of counter, set and map keyspaces.
 ///
-/// It cannot be removed, because a counter that stops expiring would count expired increments that its writer had not seen.
+/// The time to live cannot be removed, because a counter that stops expiring would count expired increments that its writer had not seen.
 fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
     for (id, it) in new.named_keyspaces() {
         let [before, after] = [old, new].map(|names| names.is_expiring(id));
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn order_and_epoch_of_a_file_do_not_count() {
+    fn the_order_and_epoch_of_a_file_are_ignored() {
         let running = read(FILE);
         let mut file = running
             .with_values(&["keyspaces.a.type=set".to_owned()])

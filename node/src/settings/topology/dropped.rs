@@ -142,7 +142,8 @@ impl Dropped {
         Ok(dropped)
     }
 
-    /// Purges a dropped keyspace. This is idempotent. A name in `next` refers to the live keyspace, not to an earlier, purged one.
+    /// Purges a dropped keyspace. This is idempotent. Fails if `next` has a keyspace of this name, even if an earlier keyspace
+    /// of that name was purged.
     fn purge(&mut self, name: &str, next: &TopologySpec) -> Result<(), ChangeRefused> {
         let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
         if stays || !self.0.iter().any(|it| it.settings.name == name) {
@@ -172,8 +173,8 @@ impl Dropped {
     }
 }
 
-/// A keyspace can be restored only with settings that fit its rows and protect them as well as before. A new part would hide some
-/// rows.
+/// Checks that a dropped keyspace can be restored. The new settings must fit its rows, and protect them as well as before. A
+/// new part is rejected, because it would hide some rows.
 fn check_restorable(
     was: &KeyspaceSettings,
     protected: &Protection,

@@ -400,8 +400,8 @@ impl Names {
         numbered.map_or(0, |it| it.joined)
     }
 
-    /// Whether one side of a connection uses a number that the other side knows to have a later holder. This side is node `me`, and the
-    /// other side has the name `peer` in the topology `theirs`.
+    /// Whether either side of a connection has a node number that, according to the other side, has been reassigned to a newer
+    /// node. This side is node `me`. The other side has the name `peer` in its topology `theirs`.
     pub(crate) fn has_superseded_side(&self, me: NodeId, theirs: &Names, peer: &str) -> bool {
         let is_superseded = |node| self.holder(node) > theirs.holder(node);
         theirs.holder(me) > self.holder(me) || theirs.node(peer).is_some_and(is_superseded)
@@ -609,7 +609,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
             places.bytes(node.name.as_bytes());
         }
     }
-    // Last, so that a topology without zones keeps its layout.
+    // Zones are encoded last, so that a topology without zones keeps its layout.
     for region in &settings.regions {
         for first in grouping(region, &spec.zones) {
             places.bytes(region.name.as_bytes());

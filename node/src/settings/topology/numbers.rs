@@ -32,7 +32,7 @@ const NODES_BEFORE_REUSE: usize = 256;
 /// The status warns when a region has fewer numbers left than this.
 const WARN_BELOW: usize = 128;
 
-/// The same limit before format 3. It is higher, because every join uses up a number and an upgrade takes time.
+/// Replaces [`WARN_BELOW`] before format 3. The threshold is higher, because every join then uses up a number and an upgrade takes time.
 const WARN_BELOW_WITHOUT_REUSE: usize = 512;
 
 /// The facts about a running cluster that decide which node numbers a change may reuse.
@@ -55,7 +55,7 @@ enum Release {
     Unrecorded,
     /// The node is handing over its data, or has done so since the last change.
     Leaving,
-    /// The node takes no part in this configuration version.
+    /// The node has not been a member since this configuration version.
     Since(u64),
     /// The node was force-removed, or may have been.
     Never,
@@ -78,7 +78,7 @@ pub(crate) struct Numbers {
     /// The regions that were witnesses in the last topology that listed them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) witnesses: BTreeSet<String>,
-    /// The zones before the move in progress, which a rollback restores. Meaningless if no move is in progress.
+    /// The zones before the current rebalancing, which a rollback restores. Meaningless if no rebalancing is in progress.
     #[serde(default, skip_serializing_if = "Zones::is_empty")]
     pub(super) previous_zones: Zones,
 }
@@ -88,10 +88,10 @@ pub(crate) struct Numbers {
 pub(super) struct Numbered {
     pub(super) node: NodeSettings,
     pub(super) region: u8,
-    /// Whether it has left, or is leaving.
+    /// Whether the node has left, or is leaving.
     pub(super) former: bool,
-    /// Orders the holders of a number, and the nodes of one name: one more than the configuration version to which the node was added.
-    /// 0 for a node that joined before format 3.
+    /// One more than the configuration version to which the node was added, or 0 if the node joined before format 3. It orders
+    /// the nodes that have had the same number or the same name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) joined: u64,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -112,8 +112,8 @@ impl Numbers {
         none.assigned(file, &|_| false, 0, 0)
     }
 
-    /// The numbers after a change of the configuration with this version and these moves. `takes_part` tells which nodes are members of
-    /// that configuration, or are still leaving it.
+    /// Returns the numbers for the topology `next`. `version` and `moves` describe the current configuration. `takes_part`
+    /// returns whether a node is a member of that configuration, or is still leaving it.
     pub(super) fn followed_by(
         mut self,
         next: &TopologySpec,
@@ -149,7 +149,7 @@ impl Numbers {
         self
     }
 
-    /// The number for a new node of a region: the one that has been free for longest, or else the first unused number.
+    /// Chooses the number for a new node of a region: the reusable number that has been free the longest, or else the first unused number.
     fn free_number(&self, region: u8, known_to_all: u64) -> usize {
         let free = |(at, it): (usize, &Numbered)| match it.release {
             Release::Since(version) if it.region == region && version <= known_to_all => {
@@ -162,7 +162,7 @@ impl Numbers {
         reused.map_or(self.nodes.len(), |(_, at)| at)
     }
 
-    /// Assigns numbers to the nodes of `next`. A node that `is_leaving` and is listed again stays, and keeps its number.
+    /// Assigns numbers to the nodes of `next`. If `next` lists a node that is still leaving, that node stays and keeps its number.
     fn assigned(
         mut self,
         next: &TopologySpec,

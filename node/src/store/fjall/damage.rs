@@ -19,7 +19,7 @@ use crate::store::directory::{make_durable, sync_names};
 /// A file is hashed in pieces of this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// How often a manifest is read before a failure counts as damage. An open database may replace its manifest between two reads.
+/// How many times a manifest is read before a failure counts as damage. An open database may replace its manifest between two reads.
 const MANIFEST_READS: usize = 3;
 
 fn read_manifest(db: &Path, family: Option<Family>) -> Result<Manifest, StoreError> {

@@ -25,7 +25,8 @@ const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 impl FjallStore {
     pub(super) fn erase(&self) -> Result<(), StoreError> {
-        // Syncs follow the journals one by one, and must not find that the next journal is already deleted.
+        // Require that the newest journal has been synced. Syncs move from each journal to the next, and must not find that the
+        // next journal is already deleted.
         let journal = self.journal.synced_number();
         let journal = journal.map_err(StoreError::io("listing the journals"))?;
         let journal =
@@ -49,7 +50,7 @@ impl FjallStore {
             if self.has_journal(number + 1)? {
                 break;
             }
-            // Synced at once: after a power loss, recovery takes a gap before a complete batch for damage.
+            // Sync immediately. After a power loss, recovery would treat a gap before a complete batch as damage.
             let mut padding = self.db.batch().durability(Some(PersistMode::SyncData));
             for _ in 0..PADDING_BYTES.div_ceil(NOWHERE.len()) {
                 padding.remove(keyspace, &NOWHERE[..]);

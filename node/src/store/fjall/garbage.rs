@@ -30,11 +30,11 @@ struct Sample {
     key: Vec<u8>,
     /// The size of the new value.
     bytes: usize,
-    /// The replaced value has a lower sequence number.
+    /// The write's sequence number. The replaced value has a lower number.
     seqno: u64,
 }
 
-/// Every `2^halvings`-th write since the last housekeeping.
+/// A random sample of the writes since the last housekeeping. It holds about one in `2^halvings` writes.
 #[derive(Default)]
 pub(super) struct Samples {
     writes: u64,
@@ -45,7 +45,7 @@ pub(super) struct Samples {
 impl Samples {
     pub(super) fn offer(&mut self, family: Family, key: &[u8], bytes: usize, seqno: u64) {
         self.writes += 1;
-        // Not every nth write, because batches repeat the same families in the same order.
+        // Sample pseudo-randomly instead of at a fixed interval, because batches repeat the same families in the same order.
         let random = self.writes.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         if random.leading_zeros() < self.halvings {
             return;

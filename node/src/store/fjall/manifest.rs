@@ -28,7 +28,7 @@ const CURRENT: &str = "current";
 
 const TABLES: &[u8] = b"tables";
 
-/// The engine's own catalog, which is `None`, and the families. A tree's position is its number.
+/// Lists all trees in the order of their numbers: first the engine's catalog as `None`, then the families.
 pub(super) fn trees() -> impl Iterator<Item = Option<Family>> {
     [None].into_iter().chain(Family::ALL.map(Some))
 }
@@ -56,7 +56,7 @@ pub(super) struct Manifest {
     tree: PathBuf,
     number: u64,
     content: Vec<u8>,
-    /// By level and run.
+    /// The tables, by level and run.
     levels: Vec<Vec<Vec<ListedTable>>>,
 }
 
@@ -96,7 +96,7 @@ impl Manifest {
         })
     }
 
-    /// Checks that `current` is not an older copy. A crash can leave only the next manifest behind.
+    /// Checks that the file `current` is not an older copy. A crash can leave a manifest whose number is higher by one, but no more.
     pub(super) fn check_is_newest(&self) -> Result<(), StoreError> {
         let listing = StoreError::io("listing the storage engine's files");
         for entry in fs::read_dir(&self.tree).map_err(listing)?.flatten() {

@@ -38,7 +38,7 @@ pub(super) const START: &[u8] = b"\xff\xff\xff\xffmarker/";
 /// The first key after the markers.
 pub(super) const END: &[u8] = b"\xff\xff\xff\xffmarker0";
 
-/// While this file exists in the database, a loss is known and accounted for, and the markers start again.
+/// The name of a file in the database. While it exists, a loss of batches is already known, so the markers are reset instead of checked.
 const RESTART: &str = "restart-markers";
 
 const FAMILIES: usize = Family::ALL.len();
@@ -111,7 +111,7 @@ impl Markers {
         Ok(Markers::default())
     }
 
-    /// Returns the first family that has lost batches as the error.
+    /// Checks the markers of all families. The error is the first family that has lost batches.
     pub(super) fn check(found: &[Found; FAMILIES]) -> Result<Markers, Family> {
         if found.iter().all(Vec::is_empty) {
             return Ok(Markers::default());

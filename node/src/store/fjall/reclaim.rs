@@ -1,4 +1,4 @@
-//! Returns disk space and memory that the engine would otherwise keep until much later.
+//! Frees disk space and memory that the engine would otherwise keep until much later.
 //!
 //! The engine can compact a whole tree, but that needs free space for a second copy and blocks the tree's other compactions,
 //! which eventually stops writes. Only small families are compacted in that way. A large family is *drained*: the engine's
@@ -29,8 +29,8 @@ pub(super) const WHOLE_BYTES_MAX: u64 = 4 << 30;
 /// The most tables that one step merges: 50 of the lower level (`compaction/leveled`), and their share of the upper level.
 const STEP_TABLES_MAX: u64 = 64;
 
-/// Deletions are small, so a table of deletions can cover more of the next level than one step may merge. Steps are this
-/// many times larger if such tables are left.
+/// Steps are this many times larger if many deletions remain after draining. Deletions are small, so one table of deletions can
+/// overlap more of the next level than a normal step may merge.
 const DELETIONS_STEP_FACTOR: u64 = 8;
 
 /// Deletions are worth larger steps if they are more than the family's records divided by this number.
@@ -67,7 +67,7 @@ impl FjallStore {
     ) -> Result<bool, StoreError> {
         let step_bytes = STEP_TABLES_MAX * table_bytes;
         let mut largest_first: Vec<_> = Family::ALL.into_iter().zip(&self.families).collect();
-        // If the largest family does not fit, the small families are not compacted again at every attempt.
+        // Start with the largest family. If the disk has no space for it, repeated attempts then do not compact the small families again.
         largest_first.sort_by_key(|it| Reverse(it.1.disk_space()));
         for (family, keyspace) in largest_first {
             if !proceed() {
@@ -143,7 +143,7 @@ impl FjallStore {
     ) -> Result<bool, StoreError> {
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
         let leveled = Leveled::default().with_table_target_size(table_bytes);
-        // From the top down, so that each level is rewritten once: the first `depth` levels may keep one table each.
+        // Drain from the top down, so that each level is rewritten once. In each round, the first `depth` levels may keep one table each.
         let top_down = (1..=MIDDLE_LEVELS).map(|depth| {
             let mut ratios = vec![1.0; depth - 1];
             ratios.push(UNLIMITED);
@@ -171,7 +171,7 @@ impl FjallStore {
         let version = || keyspace.tree.current_version().id();
         let before = version();
         self.compact(keyspace, Arc::new(strategy.clone()))?;
-        // In this order: a compaction that ends between the two checks has changed the version.
+        // Check for a running compaction before checking the version. A compaction that ends in between has changed the version.
         let is_busy = is_compacting(keyspace);
         if version() != before {
             // A flush of any family deletes the replaced tables of all families. A flush of this family would add work.
@@ -253,11 +253,12 @@ impl FjallStore {
                 (keys.max()[..] < to[..] && !has_newest).then(|| (from.to_vec(), to.to_vec()))
             })
         };
-        // Dropping waits for running compactions, and flushes would wait with it.
+        // Do not drop tables during a compaction. The drop would wait for the compaction, and would block flushes meanwhile.
         if find().is_none() || is_compacting(keyspace) {
             return Ok(false);
         }
-        // A forgotten range can shrink. While this lock is held, records that are written after the check reach no table.
+        // A forgotten range can shrink, so check again under the flush lock. The lock keeps records that are written after the
+        // check out of the tables.
         let _no_flush = keyspace.tree.get_flush_lock();
         let Some((from, to)) = find() else {
             return Ok(false);

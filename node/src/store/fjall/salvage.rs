@@ -52,7 +52,7 @@ pub(in crate::store) struct Records {
     heads: BinaryHeap<Head>,
     last_key: Option<Bytes>,
     markers: Found,
-    /// Damage that may have cost any record.
+    /// Descriptions of damage that is not limited to a key range, so any record may be lost.
     problems: Vec<String>,
 }
 
@@ -150,7 +150,7 @@ impl Records {
             .collect()
     }
 
-    /// Describes the damage that may have cost any record of a database. `all` must have been read to their ends.
+    /// Describes the damage that is not limited to a key range. Every reader in `all` must have reached its end.
     pub(in crate::store) fn problems(all: &[Records; Family::ALL.len()]) -> Vec<String> {
         let mut problems: Vec<String> = all.iter().flat_map(|it| it.problems.clone()).collect();
         problems.sort();

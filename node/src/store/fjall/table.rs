@@ -87,7 +87,7 @@ impl TableFile {
         }))
     }
 
-    /// The blocks of a section before the first damaged one, and whether they are all of its blocks.
+    /// Returns a section's blocks up to the first damaged block, and whether the whole section is intact.
     fn blocks(&self, section: &Range<u64>) -> Result<(Vec<Block>, bool), StoreError> {
         let (mut blocks, mut at) = (Vec::new(), section.start);
         while at < section.end
@@ -120,7 +120,7 @@ fn parse_sections(tail: &[u8], start: u64) -> Option<Vec<(Vec<u8>, Range<u64>)>>
         numbers.get_u64_le(),
     );
     let contents = before.get(at.checked_sub(start)? as usize..)?;
-    // The archive's reader trusts the table of contents until it has parsed all of it.
+    // Verify the checksum here, because the archive's reader trusts the table of contents until it has parsed all of it.
     (contents.len() as u64 == len && xxh3_128(contents) == checksum).then_some(())?;
     let mut moved = [contents, trailer].concat();
     moved[contents.len() + 22..][..8].fill(0);
@@ -239,7 +239,7 @@ impl TableReader {
             return Ok(false);
         }
         let indexed = self.offsets.range(self.at + 1..).next().copied();
-        // A valid header of another length belongs to a block that was written to the wrong place.
+        // If a valid header disagrees with the index about the block's length, the block was written to the wrong place.
         let header = header.filter(|it| is_data(it) && indexed.is_none_or(|next| next == it.1));
         let Some((header, end)) = header else {
             self.is_in_gap = true;

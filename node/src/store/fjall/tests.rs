@@ -101,7 +101,7 @@ fn tuning_encodes_options_as_the_engine_does() {
 }
 
 #[test]
-fn tuning_reaches_a_store_of_an_earlier_release() {
+fn tuning_is_applied_to_a_store_from_an_earlier_release() {
     let dir = tempfile::tempdir().unwrap();
     {
         let db = Database::builder(dir.path()).open().unwrap();
@@ -219,7 +219,7 @@ fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
 }
 
 #[test]
-fn reclaim_changes_nothing_without_room() {
+fn reclaim_changes_nothing_without_free_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 16 * MIB);
     (0..2).for_each(|round| write_table(&store, Family::Data, 0..10, Some(round)));
@@ -231,7 +231,7 @@ fn reclaim_changes_nothing_without_room() {
 }
 
 #[test]
-fn housekeeping_drops_tables_of_forgotten_log_entries_unread() {
+fn housekeeping_drops_tables_of_truncated_log_entries_without_reading_them() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Log);
     write_table(&store, Family::Log, ROWS..ROWS + 1, Some(0));

@@ -45,7 +45,7 @@ const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;
 /// The fewest runs that a compaction of level 0 waits for.
 const RUNS_MIN: u64 = 4;
 
-/// The most runs that it waits for. The engine slows writes down from 20 runs, and stops them at 30.
+/// The most runs that a compaction of level 0 waits for. The engine slows writes down from 20 runs, and stops them at 30.
 const RUNS_MAX: u64 = 18;
 
 /// Level 0 of one family may take the disk's size divided by this number, so that compactions fit on a small disk.
@@ -67,14 +67,14 @@ const FILTERS_PARTITIONED: [bool; 2] = [false, true];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Tuning {
     pub(super) block_cache_bytes: u64,
-    /// The write buffer of the rows, and that of the logs.
+    /// The size of each of the two large write buffers, for the rows and for the logs.
     buffer_bytes: u64,
     /// The runs of rows or logs that start a compaction of level 0.
     runs: u64,
 }
 
 impl Tuning {
-    /// For a database in the directory `db`.
+    /// Computes the sizes for a database in the directory `db`.
     pub(super) fn of(db: &Path, cache_bytes: u64) -> Tuning {
         let disk = DiskSpace::of(db).ok();
         Tuning::new(cache_bytes, disk.and_then(|it| it.total_bytes))
@@ -113,8 +113,9 @@ impl Tuning {
         }
     }
 
-    /// The size of the completed journals at which the engine flushes buffers early, in bytes. It bounds the recovery after a
-    /// crash. A journal ends in the middle of a buffer, so the journals must hold two fillings of both large buffers.
+    /// The size of the completed journals at which the engine flushes buffers early, in bytes. It bounds the recovery time
+    /// after a crash. Journals and buffers do not fill up at the same moment, so the journals must hold twice the size of both
+    /// large buffers.
     pub(super) fn journals_bytes(self) -> u64 {
         (4 * (self.buffer_bytes + 4 * MIB)).max(JOURNALS_BYTES_MIN)
     }

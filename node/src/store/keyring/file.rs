@@ -45,7 +45,7 @@ pub(super) struct DataKey {
     pub(super) id: u32,
     /// The keyspace whose records the key encrypts, or `None` for records outside any keyspace.
     pub(super) keyspace: Option<u16>,
-    /// Unix time, seconds.
+    /// When the key was created, in Unix seconds.
     pub(super) made_at: u64,
     pub(super) secret: Secret,
 }

@@ -218,7 +218,7 @@ fn records_are_read_between_a_rotation_and_their_rewrite() {
 }
 
 #[test]
-fn rotations_without_a_restart_are_bounded() {
+fn the_number_of_rotations_between_restarts_is_limited() {
     let disk = Disk::new(Engine::Memory);
     let (_, keys) = disk.start();
     let any = keys.kept().listed.keys[0].clone();

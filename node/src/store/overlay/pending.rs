@@ -43,7 +43,7 @@ struct Layer {
     writes: Arc<Vec<Write>>,
     /// The hash and position of each write.
     hashed: HashTable<(u64, usize)>,
-    /// By family.
+    /// The ordered index of each family.
     ordered: Mutex<[OrderedIndex; Family::ALL.len()]>,
 }
 

@@ -186,7 +186,7 @@ fn the_overlay_reads_as_if_everything_were_stored() {
                     None => model.remove(&write.key),
                 };
             }
-            // In two parts with a scan between them, as the driver does.
+            // Add the batch in two parts with a scan between them, as the driver does.
             let (first, second) = batch.split_at(batch.len() / 2);
             pending.push(group, first);
             pairs(&Overlay::new(&*store, &pending), "", None);
@@ -250,7 +250,7 @@ impl View for Unreadable {
 }
 
 #[test]
-fn failures_reach_the_core_as_damage_and_the_driver_unchanged() {
+fn the_core_sees_a_read_failure_as_damage_and_the_driver_gets_the_original_error() {
     let mut pending = Pending::default();
     let overlay = Overlay::new(&Unreadable, &pending);
     let damaged = overlay.get(Family::Slot, b"a").unwrap_err();

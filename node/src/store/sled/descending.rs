@@ -19,12 +19,12 @@ pub(super) struct Descending<'a> {
     from: Vec<u8>,
     /// The end of the items that are not buffered yet.
     to: Vec<u8>,
-    /// In ascending order.
+    /// The buffered items, in ascending order.
     buffer: Vec<Item>,
 }
 
 impl<'a> Descending<'a> {
-    /// The caller must keep writes out while it iterates.
+    /// Creates the iterator. The caller must block writes while it iterates.
     pub(super) fn new(db: &'a Db, from: Vec<u8>, to: Vec<u8>) -> Descending<'a> {
         let buffer = Vec::new();
         Descending {

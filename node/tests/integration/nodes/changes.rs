@@ -117,7 +117,7 @@ async fn a_cursor_stays_valid_when_the_only_region_loses_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_began_empty_rejects_older_cursors_but_not_older_times() {
+async fn a_wiped_node_rejects_old_cursors_but_accepts_old_start_times() {
     let mut cluster = Cluster::start(1, Engine::Fjall);
     let old = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;
     let mut client = cluster.client(0).await;

@@ -161,7 +161,7 @@ impl Subject {
                     Damage::Truncated(used / 2),
                     Damage::BlockZeroed(used / 2 / BLOCK * BLOCK),
                 ]);
-                // A table's index, filter and summary are near its end, and are smaller the nearer they are.
+                // A table's index, filter and summary are near its end. The last sections are the smallest, so test more positions there.
                 let near_end = (0..7).filter_map(|it| used.checked_sub(4_u64.pow(it)));
                 damages.extend(
                     [0, used / 2]
@@ -194,7 +194,8 @@ impl Subject {
         dir
     }
 
-    /// Starts a node on `dir`. Returns whether it serves every row, or how it violates the rule.
+    /// Starts a node on `dir`, and returns whether it serves every row. Fails if the node gives a wrong answer or does not
+    /// report the damage.
     async fn judge(&self, dir: &Path) -> Result<bool, String> {
         let (node, address) = start(dir);
         let (mut client, began) = (Client::connect(&address).await, Instant::now());
@@ -213,7 +214,7 @@ impl Subject {
         }
     }
 
-    /// Returns `None` if reads fail although the node has not reported damage yet.
+    /// Returns whether the node serves every row, or `None` if reads fail although the node has not reported damage yet.
     async fn read_all(&self, client: &mut Client) -> Result<Option<bool>, String> {
         let Ok(status) = client
             .admin

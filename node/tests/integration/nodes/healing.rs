@@ -54,7 +54,7 @@ async fn filled(nodes: usize) -> Cluster {
     cluster
 }
 
-/// Stops a node, and damages the blocks of one row in the tables of some families. The engine numbers the rows 2 and the logs 4.
+/// Stops a node, and damages the blocks of one row in the tables of these `trees`. Tree 2 holds the rows, and tree 4 holds the logs.
 async fn damage(cluster: &mut Cluster, node: usize, trees: &[u8], row: usize) {
     cluster.stop(node).await;
     for tree in trees {
@@ -150,7 +150,7 @@ async fn nodes_that_are_damaged_at_the_same_time_heal_one_after_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_node_gives_up_a_shard_that_it_could_not_recover() {
+async fn no_node_discards_a_shard_that_it_could_not_recover() {
     // The same shard is damaged everywhere, or two nodes have damaged logs.
     for (nodes, tree) in [(3, 2), (2, 4)] {
         let mut cluster = filled(3).await;
@@ -177,7 +177,7 @@ async fn no_node_gives_up_a_shard_that_it_could_not_recover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unshipped_writes_survive_healing_in_a_cluster_without_a_configuration() {
+async fn unreplicated_writes_survive_healing_in_a_cluster_without_a_configuration() {
     // Nodes that write format 1 never agree on a configuration.
     let mut cluster = Cluster::start_with(3, Engine::Fjall, |all| {
         all.iter_mut().for_each(|it| it.format_max = Some(1))

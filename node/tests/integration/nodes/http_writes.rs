@@ -76,7 +76,7 @@ async fn request_ids_count_concurrent_writes_once_across_a_failover() {
     }
     let before = increments(&cluster, 0).await;
     cluster.stop(0).await;
-    // As if every reply had been lost.
+    // Resend every request to another node, as if its reply had been lost.
     for (body, total) in &before {
         assert_eq!(
             &send(&cluster, 1, "update", body, 200).await["total"],
@@ -87,7 +87,7 @@ async fn request_ids_count_concurrent_writes_once_across_a_failover() {
     let get = json!({"keyspace": "counter", "key": "k", "options": {"level": "strong"}});
     assert_eq!(send(&cluster, 2, "get", &get, 200).await["total"], "40");
 
-    // A new write below strong does not depend on the failed node.
+    // A new eventual write does not depend on the failed node.
     let visit = json!({"keyspace": "counter", "key": "visits", "increment": 1});
     let visit = with_id(&cluster, 1, "eventual", visit).await;
     for _ in 0..2 {

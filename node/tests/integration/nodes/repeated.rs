@@ -121,7 +121,8 @@ fn atomic(options: Option<RequestOptions>) -> Ask {
     })
 }
 
-/// The writes to repeat. An idempotent write comes with a write that undoes it in between, so that a second application is visible.
+/// The writes to repeat. Each idempotent write is paired with a write that undoes it before the repetition, so that applying it
+/// twice is visible.
 fn writes(options: impl Fn(u32) -> Option<RequestOptions>) -> Vec<(Ask, Option<Ask>)> {
     let add = || Change::Add("tea".into());
     vec![
@@ -263,6 +264,6 @@ async fn a_unary_write_sent_again_takes_effect_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_of_a_pipe_sent_again_takes_effect_once() {
+async fn a_write_resent_on_a_pipe_takes_effect_once() {
     sent_again(Way::Pipe).await;
 }

@@ -10,7 +10,7 @@ use hansa_proto::v1;
 use crate::nodes::support::{Client, Cluster, LEVELS, PATIENCE, Running, serve_briefly, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_level_writes_and_reads() {
+async fn writes_and_reads_succeed_at_every_level() {
     let mut cluster = Cluster::start(1, Engine::Memory);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("first", "value").await;

@@ -12,8 +12,8 @@ use crate::nodes::support::{Cluster, PATIENCE};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// A service manager kills a process that reports stopping and then keeps running. The nodes run in a separate process, because
-/// environment variables apply to all nodes in a process.
+/// A service manager kills a process that keeps running after it has reported that it is stopping. The nodes run in a separate
+/// process, because environment variables apply to all nodes in a process.
 #[test]
 fn an_evicted_node_that_restarts_in_process_does_not_report_stopping() {
     if std::env::var_os(SOCKET).is_some() {

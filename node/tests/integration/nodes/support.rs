@@ -105,7 +105,7 @@ impl Running {
         }
     }
 
-    /// Stops it and waits for its end.
+    /// Stops the node, and waits until it has ended.
     pub(crate) async fn stop(self) -> Result<(), ServeError> {
         let _ = self.stop.send(());
         tokio::time::timeout(PATIENCE, self.served)
@@ -114,7 +114,7 @@ impl Running {
             .expect("a node does not panic")
     }
 
-    /// Whether the node has ended by itself.
+    /// Whether the node has ended without being stopped.
     pub(crate) fn has_ended(&self) -> bool {
         self.served.is_finished()
     }

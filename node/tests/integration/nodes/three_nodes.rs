@@ -132,7 +132,7 @@ async fn an_isolated_node_serves_eventual_requests_and_rejects_strong_requests()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_another_topology_is_refused_by_its_peers_and_serves_eventual() {
+async fn a_node_with_another_topology_is_rejected_by_its_peers_but_serves_eventual_requests() {
     let mut cluster = Cluster::start_with(3, Engine::Memory, |settings| {
         settings[2].topology.keyspaces[0].shards += 1;
     });

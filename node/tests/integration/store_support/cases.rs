@@ -297,7 +297,7 @@ pub(crate) fn sizes(bench: &Bench) {
     assert_eq!(pairs(store, Family::Data, b"same", None).len(), 1);
     assert_eq!(store.get(Family::Data, b"same").unwrap().unwrap(), "short");
 
-    // Long keys that differ only at their end, more than a node holds.
+    // Write long keys that differ only at their end, and more of them than fit in one B-tree node.
     let long = |n: usize| [&vec![b'k'; KEY_BYTES_MAX - 4], format!("{n:04}").as_bytes()].concat();
     for n in 0..400 {
         store

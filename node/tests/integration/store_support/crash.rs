@@ -97,7 +97,7 @@ impl Writer {
         std::thread::sleep(Duration::from_micros(rng.random_range(0..20_000)));
     }
 
-    /// The last group it acknowledged so far.
+    /// The last group that the writer has acknowledged so far.
     fn acknowledged(&mut self) -> Option<u64> {
         while let Ok(line) = self.lines.try_recv() {
             self.take(&line);
@@ -105,7 +105,7 @@ impl Writer {
         self.acknowledged
     }
 
-    /// SIGKILL. Returns the last group it acknowledged before.
+    /// Kills the writer with SIGKILL, and returns the last group that it acknowledged.
     fn kill(mut self) -> Option<u64> {
         self.process.kill().unwrap();
         self.process.wait().unwrap();

@@ -136,7 +136,7 @@ impl Ext4 {
 
 impl Drop for Ext4 {
     fn drop(&mut self) {
-        // Lazy: a store may still be open when a test fails.
+        // Unmount lazily, because a store may still be open when a test fails.
         let _ = Command::new("umount")
             .args(["-l", text(&self.mount)])
             .status();

@@ -1,4 +1,5 @@
-//! Upgrades a format 1 cluster node by node. It has a node with closed logs and an evicted region. Both return, and a node is added.
+//! Upgrades a format 1 cluster node by node. The cluster has an evicted region, and a node whose logs were closed. Both return
+//! during the test, and a new node is added.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -105,8 +106,9 @@ async fn topology(address: &str) -> TopologyReply {
     topology.unwrap().into_inner()
 }
 
-/// Creates the fixture with a program that writes format 1. Each key of `wide` gets 1 + 10 + 100, and only the evicted region has the 10.
-/// Each key of `home` gets 1 + 100, and the 1 comes from the node whose logs are closed.
+/// Creates the fixture with a program that writes format 1. Each key of `wide` is incremented by 1, 10 and 100, and only the
+/// evicted region has the increment of 10. Each key of `home` is incremented by 1 and 100, and the node whose logs are closed
+/// wrote the increment of 1.
 pub(crate) async fn make(program: &str) {
     let dir = tempfile::tempdir().unwrap();
     let at = |node| address(MADE_ON, node);

@@ -86,7 +86,7 @@ pub(in crate::store::fjall) fn check(db: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether a power loss explains that the batch at this byte of the newest journal is unreadable.
+/// Whether a power loss can explain why the batch at byte `at` of the newest journal is unreadable.
 fn may_be_power_loss(journal: &[u8], at: usize) -> bool {
     let (mut is_followed, mut was_synced) = (false, false);
     for batch in batches(&journal[at..]) {
@@ -162,7 +162,7 @@ pub(super) fn tail(journal: &[u8]) -> JournalTail {
     match rest {
         [] => JournalTail::Whole,
         _ if rest.ends_with(TRAILER) && !lacks_a_sector(journal, at) => JournalTail::Damaged(at),
-        // A batch is written after the batch before it is synced.
+        // An intact batch follows, and a batch is written only after the previous batch is synced. So this is not a torn write.
         _ if batches(rest).next().is_some() => JournalTail::Damaged(at),
         _ => JournalTail::Torn(at),
     }

@@ -10,7 +10,7 @@ use super::*;
 use crate::store::Engine;
 use crate::store::{Options, open};
 
-/// Has the engine write a journal of batches with two values each. Also returns the offset of each batch.
+/// Makes the engine write a journal of batches with two values each. Also returns the offset of each batch.
 fn journal(compression: CompressionType, values: &[&[u8]]) -> (TempDir, PathBuf, Vec<usize>) {
     let dir = tempfile::tempdir().unwrap();
     let db = Database::builder(dir.path()).journal_compression(compression);
