@@ -168,11 +168,12 @@ pub enum OpenError {
     Damaged(#[from] Damaged),
 }
 
-/// The purpose of a timer. A timer does nothing if its cause no longer exists.
+/// The purpose of a timer. A timer does nothing if the work that it was set for has ended.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
     Heartbeat,
-    /// Peers have reported their clocks and their records of this node's earlier runs, or the wait for them has ended.
+    /// Resumes the requests that were held back at startup. Fires when peers have reported their clocks or confirmed
+    /// this node's store, and when the wait for them ends.
     Answered,
     /// Runs periodic maintenance.
     Maintenance,
@@ -245,7 +246,7 @@ pub struct Replica {
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
     buffers: TurnBuffers,
-    /// Whether a caller of the released functions ends the batches itself. Only `legacy` uses this.
+    /// Whether a caller of the legacy API ends each batch itself. Only the `legacy` module uses this.
     pub(crate) caller_ends_batches: bool,
 
     // The state of each subsystem. Its fields are private to that subsystem.
@@ -377,8 +378,8 @@ impl Replica {
         }
     }
 
-    /// Returns a ballot above all that this node has seen or used, and also reserves the following ballot. Ballots are clock
-    /// values, and the clock never repeats a value, even after a restart.
+    /// Returns a ballot that is higher than any ballot that this node has seen or used. Also reserves the following
+    /// ballot. Ballots are clock values, and the clock never repeats a value, even after a restart.
     fn fresh_ballot(&mut self, turn: &Turn<'_>) -> Ballot {
         let n = self.clock.tick(turn.now).0;
         self.clock.tick(turn.now);

@@ -71,7 +71,8 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
 fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
     let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
     match (command, level) {
-        // Also allowed in a `strong_only` keyspace, where the restoring client then has strong operations absorb the rows.
+        // A restore is allowed even in a `strong_only` keyspace. There, the client then runs strong operations that
+        // absorb the restored rows.
         (Command::Merge(..), Level::Eventual) => Ok(()),
         (Command::Merge(..), Level::Session | Level::Strong) => refuse(
             Reason::LevelNotSupported,

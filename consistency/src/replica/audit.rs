@@ -19,8 +19,8 @@ use super::shard::{LogState, LogStates, RowCopy, Shard, Watermarks};
 use super::stored::read_named;
 
 impl Replica {
-    /// Describes each difference between this replica's state and the state that it would load from `reader`, and each total that is not
-    /// the sum over its shards. `reader` must show the writes of all steps.
+    /// Describes each difference between this replica's state and the state that it would load from `reader`. Also
+    /// reports each total that is not the sum over the shards. `reader` must show the writes of all steps.
     ///
     /// # Errors
     /// [`Damaged`] if a record of metadata or of a slot is damaged.

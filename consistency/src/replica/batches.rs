@@ -15,7 +15,7 @@ use super::caps::Caps;
 pub struct BatchSizes {
     /// Records of released shards that one step deletes.
     pub shard_deletion_records: usize,
-    /// Slots that one step drops after a data loss.
+    /// Slots (the acceptor state of a row) that one step drops after a data loss.
     pub lost_slots: usize,
     /// Slots that one step checks for unsettled values after a restart.
     pub scanned_slots: usize,
@@ -31,7 +31,7 @@ pub struct BatchSizes {
     pub pull_bytes: usize,
     /// Bytes of entries in one push.
     pub push_bytes: usize,
-    /// Shards that one attempt seals.
+    /// Shards in one attempt to seal a writer's logs.
     pub sealed_shards: usize,
     /// Shards whose votes or history a node requests concurrently.
     pub transferred_shards: usize,
@@ -45,7 +45,7 @@ pub struct BatchSizes {
     pub tombstone_search_bytes: usize,
     /// Tombstones in one collection.
     pub collected_rows: usize,
-    /// Deletions that one step of a collection passes to the strong register.
+    /// Deleted rows that one step of tombstone collection proposes, so that the strong register absorbs their deletion.
     pub absorbed_rows: usize,
     /// Rows that one step of repair reads.
     pub repair_rows: usize,

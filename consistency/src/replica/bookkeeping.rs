@@ -1,7 +1,7 @@
 //! The records that nearly every writing step changes: the log positions and the store sequence.
 //!
-//! They must be in the same atomic batch as the entries and rows that they describe. Only their last values count, and no step reads
-//! them, so they are written once, when the caller ends the batch.
+//! They must be in the same atomic batch as the entries and rows that they describe. Only their last values matter, and
+//! no step reads them. They are therefore written once, when the caller ends the batch.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use super::step::Turn;
 /// The records that are out of date in the store.
 #[derive(Debug, Default)]
 pub(super) struct Bookkeeping {
-    /// The first shard and the origin of each record of log positions.
+    /// The outdated records of log positions. One record covers a range of shards, and is identified by its first shard and its origin.
     log_positions: BTreeSet<(ShardId, Origin)>,
     store_sequence: bool,
 }
@@ -43,7 +43,7 @@ impl Replica {
         writes
     }
 
-    /// Ends a step that has written something or moved a log.
+    /// Marks the records as out of date, at the end of a step that has written something or changed a log position.
     pub(crate) fn note_bookkeeping(&mut self, turn: &mut Turn<'_>) {
         for (shard, origin) in turn.take_moved() {
             let first = *layout::shards_with(shard).start();
@@ -56,7 +56,7 @@ impl Replica {
         }
     }
 
-    /// Writes the records that earlier steps have omitted, while the state that they describe is still in memory.
+    /// Writes the out-of-date records now. Call this before removing the in-memory state that they describe.
     pub(crate) fn store_deferred_bookkeeping(&mut self, turn: &mut Turn<'_>) {
         self.write_bookkeeping(|write| turn.write(write));
     }

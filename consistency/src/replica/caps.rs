@@ -3,7 +3,7 @@
 //! Production reaches these caps only under heavy load, so the simulator lowers them. Each cap is local: nodes may use different
 //! values, and a lower value costs time or availability, but breaks no guarantee.
 //!
-//! The following caps stay constant. The tests of the core cross them at their real sizes.
+//! The following caps stay constant. The tests of the core exceed them at their production values.
 //!
 //! | Constants | Reason |
 //! | --- | --- |
@@ -28,25 +28,28 @@ pub struct Caps {
     pub row_queue: usize,
     /// Entries that wait for a majority of the region. Further writes are rejected as overloaded.
     pub uncommitted_entries: usize,
-    /// Bytes of those entries.
+    /// Bytes of the entries that wait for a majority of the region.
     pub uncommitted_bytes: usize,
-    /// Remembered requests that one peer has forwarded. An older request is dropped as a duplicate.
+    /// Forwarded requests that are remembered for each peer. A request that is older than all of them is dropped as a duplicate.
     pub served_forwards: usize,
     /// Remembered answers to eventual and session writes. A retry of an evicted request has an unknown outcome.
     pub recent_answers: usize,
-    /// Sessions whose evicted answers are tracked. Evicting a session gives all earlier requests an unknown outcome.
+    /// Sessions for which this node remembers that it has evicted answers. If a session is evicted too, retries of all
+    /// requests that were issued earlier have an unknown outcome.
     pub recent_sessions: usize,
     /// Remembered request IDs from other nodes' entries. They reveal a repeated request that is not marked as a retry.
     pub foreign_request_ids: usize,
-    /// Sessions whose latest request a strong row records. Evicting a session gives all earlier requests an unknown outcome.
+    /// Sessions whose latest request ID is stored with a row's strong value. If a session is evicted, retries of all
+    /// requests that were issued earlier have an unknown outcome.
     pub strong_sessions: usize,
     /// Operations that a coordinator puts into one batch.
     pub group_operations: usize,
     /// Bytes of values in one batch.
     pub group_bytes: usize,
-    /// Batches of other coordinators under one ballot, and waiting for the next ballot. Their coordinators propose the rest.
+    /// Forwarded batches that a row's owner proposes under one ballot. The same number may wait for the next ballot.
+    /// Further batches are proposed by the coordinators that sent them.
     pub forwarded_groups: usize,
-    /// Rows whose owner is tracked.
+    /// Contended rows for which this node remembers the owner, which is the node that proposes the batches of all coordinators.
     pub owners: usize,
     /// Rows with a reserved ballot.
     pub reserved_ballots: usize,
@@ -56,13 +59,13 @@ pub struct Caps {
     pub pulls: usize,
     /// Concurrent pulls from one peer for waiting sessions.
     pub session_pulls: usize,
-    /// Shards that wait for a pull from one peer. A later exchange finds the rest.
+    /// Shards that wait for a pull from one peer. Anti-entropy finds further shards later.
     pub lagging_shards: usize,
     /// Pushes from one peer that are tracked because they arrived out of order.
     pub early_pushes: usize,
-    /// Messages that wait for their configuration version. Further messages are dropped.
+    /// Messages that wait until this node learns the configuration under which they were sent. Further messages are dropped.
     pub early_messages: usize,
-    /// Changed quota rows that wait for a check of their shares. A scan finds the rest.
+    /// Changed quota rows that wait for a check of their shares. If more rows change, a scan of all quota rows finds them.
     pub spread_queue: usize,
     /// Bytes in the conflict log.
     pub conflict_log_bytes: usize,
@@ -70,19 +73,19 @@ pub struct Caps {
     pub repair_step_shards: usize,
     /// Bytes of rows that one step of repair reads, and that one of its messages carries.
     pub repair_step_bytes: usize,
-    /// Log entries of the shards that one comparison covers.
+    /// Applied log entries in the shards that one repair comparison covers. This limits how many shards are compared together.
     pub compared_entries: usize,
-    /// Comparisons that a replica leads at once.
+    /// Repair comparisons that a replica leads at once.
     pub led_comparisons: usize,
-    /// Comparisons that a replica follows at once. Further comparisons are postponed. It may exceed its default.
+    /// Repair comparisons that a replica follows at once. Further comparisons are postponed. This cap may be set above its default.
     pub followed_comparisons: usize,
-    /// Symbols after which the leader of a comparison stops decoding, and exchanges all rows.
+    /// Sketch symbols after which the leader of a comparison stops decoding, and exchanges all rows instead.
     pub comparison_symbols: usize,
     /// Damaged rows that wait for a peer's copy. Further rows are queued when they are read again.
     pub damaged_rows: usize,
     /// Damaged rows that are requested at once.
     pub requested_rows: usize,
-    /// Bytes of rows in one response to such a request.
+    /// Bytes of rows in one response to a request for damaged rows.
     pub fetched_bytes: usize,
 }
 

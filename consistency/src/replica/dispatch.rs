@@ -42,7 +42,7 @@ use super::{Replica, Timer};
 use prefetch::BackgroundTask;
 
 impl Replica {
-    /// Loads the state that earlier runs stored. Each call can depend on the calls before it.
+    /// Loads the state that earlier runs stored. The order matters, because each part can depend on the parts loaded before it.
     pub(super) fn restored(mut self, reader: &dyn Reader) -> Result<Replica, Damaged> {
         self.list_voters();
         self.restore_evictions(reader)?;
@@ -162,7 +162,7 @@ impl Replica {
     /// Adds the writes that every step needs, and emits the step's effects.
     fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
         self.tally.count_later(turn.moved());
-        // The first step always writes, so a node that peers have heard from can have an empty store only after a data loss.
+        // The first step always writes. If a node that peers have heard from has an empty store, it must therefore have lost data.
         let begins = self.store_sequence == 0;
         if (turn.has_written() || turn.has_effects() || begins || self.sessions.listens())
             && let Some((bound, urgent)) = self.clock.reserve()
@@ -212,7 +212,7 @@ impl Replica {
         }
         if let Err(ahead) = self.merge_clock(hlc) {
             if self.time.is_unsure(turn.now.monotonic) {
-                // The local clock may be the wrong one. The next clock reports from peers will show that.
+                // The local clock may be wrong, rather than the sender's. The next clock reports from peers will show which clock it is.
                 return;
             }
             turn.note(Note::ClockRefused);

@@ -14,8 +14,8 @@ pub(crate) enum InternalEvent {
     VoteLost,
     /// A peer has sent all of its data for a shard.
     Fetched(NodeId, ShardId),
-    /// A shard transfer is in progress, although log entries may have made it unnecessary. Repair and tombstone collection
-    /// wait for it to end.
+    /// A shard transfer is in progress, although log entries may have made it unnecessary. Repair and tombstone
+    /// collection wait for the transfer to end.
     StillCopied(ShardId),
     /// Entries of this node have been committed in a shard.
     Committed(ShardId),

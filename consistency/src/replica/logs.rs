@@ -140,7 +140,7 @@ impl Logs {
         &self.uncommitted
     }
 
-    /// Whether the entries that only this node has have reached the size limit.
+    /// Whether this node's unreplicated entries have reached the size limit.
     pub(super) fn is_backlog_full(&self) -> bool {
         self.weight.backlog_full
     }

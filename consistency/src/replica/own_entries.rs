@@ -97,7 +97,8 @@ impl OwnEntries {
         self.entries.range(names).map(|(_, it)| &it.record)
     }
 
-    /// Changes whose merge equals the merge of all changes to a counter or a quota. Each has its position in its entry.
+    /// The uncommitted changes to a counter or a quota, without those that a later change includes. Each change comes
+    /// with its position in its entry.
     pub(crate) fn totals_of<'a>(
         &'a self,
         row: &Row,
@@ -165,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn own_entries_give_the_totals_of_all_uncommitted_changes(
+        fn own_entries_totals_equal_the_merge_of_all_uncommitted_changes(
             steps in proptest::collection::vec((1_u32..3, 0_u8..3, (0_u64..5, 0_u64..5)), 0..40),
         ) {
             let mut entries = OwnEntries::default();

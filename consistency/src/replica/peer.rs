@@ -31,7 +31,7 @@ const PINGS_KEPT: usize = 256;
 pub(crate) struct PeerClosedTimestamp {
     /// All of the peer's writes up to this timestamp are applied.
     pub(crate) hlc: Hlc,
-    /// All writes that the peer had at this local time are applied. `None` before the first echo.
+    /// A time on the local monotonic clock. All writes that the peer had made by then are applied here. `None` before the first echo.
     pub(crate) fresh_at: Option<Duration>,
 }
 
@@ -45,12 +45,13 @@ pub(crate) struct LaggingShard {
     pub(crate) known: PeerClosedTimestamp,
 }
 
-/// The positions of this node's logs that a peer has received, as its echoes prove.
+/// Tracks which of this node's log positions a peer has received. The peer confirms a heartbeat by *echoing* its number.
 #[derive(Clone, Copy, Debug)]
 struct StatementProgress {
     /// The peer has received the positions of all shards before this cursor.
     upto: StatementCursor,
-    /// The first unconfirmed partial heartbeat, and the cursor at which it ended. An echo of it or of a later one confirms that cursor.
+    /// The first unconfirmed partial heartbeat, and the cursor at which its list ended. An echo of that heartbeat or of
+    /// a later partial heartbeat confirms the cursor.
     part: Option<(u64, StatementCursor)>,
     /// The newest partial heartbeat, which listed only some of the changed logs.
     newest_part: u64,
@@ -77,7 +78,8 @@ impl StatementProgress {
 
     fn sent_part(&mut self, ping: u64, next: StatementCursor) {
         self.newest_part = ping;
-        // Until one is echoed, all partial heartbeats begin at the same cursor, and each reaches at least as far as the first.
+        // Until the peer echoes a partial heartbeat, all partial heartbeats begin at the same cursor. Each reaches at
+        // least as far as the first.
         self.part.get_or_insert((ping, next));
     }
 
@@ -145,7 +147,7 @@ pub(crate) struct Peer {
     pub(crate) asked_at: Duration,
     /// Whether the peer had itself lost data when it answered.
     pub(crate) answered_lost: bool,
-    /// Whether the peer still knows where its region decided that logs end, although it has lost data.
+    /// Whether the peer, although it has lost data, still remembers its region's decisions about where logs end.
     pub(crate) remembers: bool,
     /// Whether the peer has merged its late writes from its region's last eviction.
     pub(crate) merged: bool,
@@ -172,7 +174,7 @@ pub(crate) struct Peer {
     pub(crate) heartbeat_sent_at: Duration,
     pub(crate) digest_sent_at: Option<Duration>,
     pub(crate) busy_until: Duration,
-    /// The number of pushes to the peer since that heartbeat, including those that could not be sent.
+    /// The number of pushes to the peer since the heartbeat `pinged`, including those that could not be sent.
     pub(crate) pushed: u64,
     /// Whether the peer's newest heartbeat was complete. If it was not, pushes cannot advance the closed timestamp.
     whole: bool,
@@ -202,7 +204,7 @@ pub(crate) struct Peer {
     pub(crate) shown: Option<ShardId>,
     /// The numbers of the newest requests that the peer has forwarded in its current run.
     served: BTreeSet<u64>,
-    /// Whether it has reported a shutdown since its latest startup.
+    /// Whether the peer has reported that it is shutting down. Cleared when the peer restarts.
     pub(crate) is_stopping: bool,
 }
 
@@ -388,7 +390,7 @@ impl Peer {
         }
     }
 
-    /// Returns the lag of a shard. If the shard was not lagging, its closed timestamp stays at `before`.
+    /// Returns the record of a lagging shard, and creates it if necessary. A new record holds the shard's closed timestamp at `before`.
     pub(crate) fn behind_in(
         &mut self,
         shard: ShardId,
@@ -522,7 +524,8 @@ impl Peer {
         if !same_start(ping, self.pinged) {
             return None;
         }
-        // After a reconnection, the peer first read a delayed heartbeat. It now ignores any heartbeat that builds on a later one.
+        // An echo that goes backward means that the peer read a delayed heartbeat after a reconnection. The peer
+        // ignores heartbeats that list only the changes since a later heartbeat, so list all logs again.
         if ping < self.echoed {
             self.forget_echo();
         }
@@ -645,14 +648,14 @@ impl Peer {
         self.lags.clear();
     }
 
-    /// Whether a heartbeat was sent so recently that an urgent heartbeat needs no answer yet.
+    /// Whether this node has sent the peer a heartbeat so recently that it need not send another yet, even on request.
     pub(crate) fn just_sent(&self, now: Duration) -> bool {
         now < self.heartbeat_sent_at + Duration::from_millis(HEARTBEAT_BUSY_MS / 4)
     }
 }
 
-/// The low bits of a round, job or heartbeat number, which count within one run. They allow a million numbers per second for
-/// twelve days. The upper 24 bits identify the run.
+/// The number of low bits that serve as a counter in a round, job or heartbeat number. They allow a million numbers per
+/// second for twelve days. The upper 24 bits identify the node's run.
 const NUMBER_BITS: u32 = 40;
 
 /// The first round, job and heartbeat number of a run, chosen so that a reply to an earlier run does not match a current request. The low
@@ -673,7 +676,7 @@ mod tests {
     use crate::key::KeyspaceId;
 
     #[test]
-    fn echo_of_an_older_heartbeat_moves_the_baseline_back() {
+    fn echo_of_an_older_heartbeat_replaces_a_newer_echo() {
         let (mut peer, now) = (Peer::new(RegionId(0), Vec::new()), Duration::ZERO);
         for ping in [1, 2] {
             peer.sent_ping(ping, None, now);

@@ -61,9 +61,9 @@ pub(crate) struct Job {
     pub(crate) forward_at: Option<Duration>,
     /// The rebalancing stage in the request's session token.
     pub(crate) token_stage: u64,
-    /// The loss mark of its token.
+    /// The loss mark in the request's session token.
     pub(crate) loss_mark: Option<Hlc>,
-    /// Whether its deadline timer is set and its client can cancel it.
+    /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
 }
 
@@ -138,11 +138,12 @@ impl Replica {
                 self.set_token_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
-                // A read waits for the sync if it saw this step's own writes, as a resumed session can. An error for a
-                // request that never began reveals nothing that a crash could lose.
+                // A local read waits for the sync only if it saw this step's own writes, which can happen when a waiting session
+                // resumes. An error does not wait if the request never began, because it reveals nothing that a crash could lose.
                 let waits = match &result {
                     Ok(reply) => {
-                        // The answers to a proven strong read were durable when they left their acceptors.
+                        // A strong read that only had to query the acceptors need not wait either. Their responses were
+                        // durable before they were sent.
                         let is_proven = job.entry.is_none()
                             && reply.receipt.path == Some(crate::request::Path::Proven);
                         !(local_read || is_proven) || turn.has_read_own_writes()

@@ -547,7 +547,7 @@ fn last_pull_reply_is_followed_by_a_heartbeat() {
 }
 
 #[test]
-fn pulled_run_does_not_apply_later_logged_entries() {
+fn pull_reply_does_not_apply_uncommitted_entries_that_follow_it() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     let append = Append {
@@ -649,7 +649,7 @@ fn neighbours_get_each_entry_once_in_bounded_chunks() {
         let bytes: usize = run.entries.iter().map(Bytes::len).sum();
         assert!(bytes <= PUSH_BYTES_MAX + 71_000);
         next += run.entries.len() as Seq;
-        // One acknowledgement is a majority of three replicas, together with the writer.
+        // The writer and one acknowledging replica are a majority of three.
         let (shard, origin, seq) = (row.shard(), run.origin, next - 1);
         bench.receive(1, acknowledgement(shard, origin, seq));
     }
@@ -697,7 +697,7 @@ fn pending_write_completes_when_a_peer_returns_its_entry_as_committed() {
 }
 
 #[test]
-fn oversized_push_does_not_claim_the_omitted_entries() {
+fn oversized_push_does_not_advance_the_closed_timestamp_past_omitted_entries() {
     let mut bench = Fixture::new(3, 3, 1);
     let row = row(1, 0);
     for _ in 0..100 {

@@ -17,7 +17,7 @@ pub(crate) const OTHER_LEVEL: &str =
 pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {
     let shown = state.filter(|state| !state.is_expired(at));
     let found = match shown {
-        // A deleted counter reads 0, although listings omit it.
+        // A read of a deleted counter returns 0, although scans omit the counter.
         Some(State::Counter(counter)) => counter.total().map(Found::Total),
         _ => found(shown),
     };

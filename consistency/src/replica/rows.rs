@@ -20,9 +20,9 @@ impl Replica {
         turn.decoded_row(row)
     }
 
-    /// Whether another replica's row may be a deleted row whose tombstone was collected. This is possible if the sender's
-    /// watermark `retired` is below the local one, and all writes to the row are below the local watermark too. The check
-    /// uses retirement rather than removal, because a shard transfer reports only the former.
+    /// Whether another replica's row may be a deleted row whose tombstone was collected. This is possible if the
+    /// sender's watermark `retired` is below the local one, and all writes to the row are below the local watermark
+    /// too. The check uses the `retired` watermark instead of `gone`, because a shard transfer reports only `retired`.
     pub(crate) fn may_be_forgotten(&self, row: &Row, theirs: &Record, retired: Hlc) -> bool {
         let newest = theirs
             .touched
@@ -58,8 +58,8 @@ impl Replica {
         let joined = match before.clone() {
             // A write after the watermark wins over a tombstone that is about to be removed.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
-            // A write that follows a retired tombstone has a later timestamp. This row is therefore the same tombstone, not
-            // yet retired by its sender, or an older value from a disk that lost the delete.
+            // Any write after a retired tombstone has a later timestamp, and the sender's row does not. The sender
+            // therefore has either the same tombstone, not yet retired, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {
                 self.record_conflict_loser(turn, row, &mine.state, &theirs.state);

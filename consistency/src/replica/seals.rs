@@ -32,10 +32,10 @@ pub(crate) struct Seal {
     pub(crate) promised: Ballot,
     /// The ballot under which this node stores the writer's unapplied entries.
     pub(crate) accepted: Ballot,
-    /// The writer's *term*: its newest own ballot that is known to be chosen.
+    /// The writer's *term*: the newest of the writer's own ballots that is known to be chosen.
     pub(crate) term: Ballot,
-    /// The rebalancing stage in which this node saw a ballot chosen. For a peer's logs, it is set only if another node
-    /// proposed that ballot and nothing has been promised to the writer since. This node then *vouches* for the writer.
+    /// The rebalancing stage in which this node saw a ballot chosen. If the writer is a peer, this node *vouches* for the writer while the
+    /// field is set. It is then set only if a node other than the writer proposed the ballot, and is cleared by a promise to the writer.
     pub(crate) chosen_in: Option<u64>,
 }
 

@@ -98,7 +98,7 @@ pub(super) struct Sessions {
     forwarded: BTreeMap<JobId, NodeId>,
     /// Whether this node rejects forwarded requests because it is shutting down.
     is_shutting_down: bool,
-    /// The former peers that a rollback has separated from this node. They are kept until the next move.
+    /// The nodes that stopped being peers when a rebalancing was rolled back. They are kept until the next rebalancing.
     rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::VouchedTimestamps,
@@ -118,7 +118,7 @@ impl Sessions {
         }
     }
 
-    /// The number of the newest heartbeat. Only later heartbeats report a change that happens now.
+    /// The number of the newest heartbeat that this node has sent. A change that happens now is reported in heartbeats with higher numbers.
     pub(super) fn newest_ping(&self) -> u64 {
         self.next_ping
     }

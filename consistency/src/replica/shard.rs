@@ -176,7 +176,7 @@ pub(crate) struct Shard {
     pub(crate) pushed: BTreeMap<(Origin, NodeId), PushProgress>,
     /// The replies that wait for each local entry.
     pub(crate) waiting: BTreeMap<(Origin, Seq), Vec<PendingReply>>,
-    /// The number of the last heartbeat before this node's newest entry in the shard (`sessions/heartbeat.rs`).
+    /// The number of the last heartbeat that this node sent before it appended its newest entry to the shard (`sessions/heartbeat.rs`).
     pub(crate) changed_at: u64,
     /// This shard's contribution to the totals across all shards.
     pub(crate) count: ShardTotals,
@@ -188,7 +188,8 @@ pub(crate) struct Shard {
     pub(crate) seals: Seals,
     /// Pairs of an unresponsive writer and a peer that vouches for it.
     pub(crate) vouched: BTreeSet<(NodeId, NodeId)>,
-    /// The newest roster that is known to be chosen for each replica set. A set has none if no member was ever closed.
+    /// The newest roster that is known to be chosen for each replica set. A set has no roster until one of its members
+    /// is *closed*, which means that the member may no longer write.
     pub(crate) rosters: Vec<Arc<Roster>>,
     /// The final position of each log that a roster has ended.
     pub(crate) ends: BTreeMap<Origin, Seq>,
@@ -287,8 +288,8 @@ impl Shard {
         logs.map(|(origin, log)| (*origin, *log))
     }
 
-    /// Whether a log is applied up to the announced position, or up to its end if it ended earlier. A closed node's log that
-    /// no roster lists has ended without entries.
+    /// Whether a log is applied up to the announced position `stated`, or up to its final entry if a roster ended it
+    /// earlier. If a roster has closed the log's node but does not list the log, the log counts as empty.
     pub(crate) fn has(&self, origin: Origin, stated: Seq) -> bool {
         let applied = self.applied(origin);
         applied >= stated
@@ -349,15 +350,15 @@ impl Shard {
         !self.vouched.is_empty() || !self.seals.0.is_empty()
     }
 
-    /// Whether a roster has closed a node, so that the closed timestamp can advance without it.
+    /// Whether a roster has closed a node. A closed node may not write, so the closed timestamp can advance without it.
     pub(crate) fn is_closed(&self, node: NodeId) -> bool {
         let closed = |roster: &Arc<Roster>| roster.members().get(&node) == Some(&Member::Closed);
         self.roster_of(node)
             .is_some_and(|it| closed(it) && !it.is_last())
     }
 
-    /// Whether the logs of these nodes that a roster has ended are fully applied. After the last roster, heartbeats announce
-    /// the ends instead.
+    /// Whether every log of these nodes that a roster has ended is applied up to its end. Ignores the final roster of a
+    /// replica set, because heartbeats announce its log ends instead.
     pub(crate) fn ends_reached(&self, nodes: &[NodeId]) -> bool {
         self.ends.is_empty() || self.unreached_ends(nodes).next().is_none()
     }
@@ -381,7 +382,8 @@ impl Shard {
         waiting.flatten().any(|it| it.ack_regions > 0)
     }
 
-    /// The position up to which a local log needs no push to a replica, and whether entries are in flight to that replica.
+    /// The position up to which a local log has been sent to a replica or committed. Also returns whether entries are
+    /// in flight to that replica.
     pub(crate) fn pushed_to(&self, origin: Origin, node: NodeId) -> (Seq, bool) {
         let known = self.acknowledged.get(&(origin, node)).copied();
         let done = known.unwrap_or(0).max(self.applied(origin));
@@ -417,8 +419,8 @@ impl Shard {
             .collect()
     }
 
-    /// Advances a writer's closed timestamp after a push that ended at `last`. This requires that the pushed entries and the
-    /// writer's `others` logs are applied. One log is not enough, because the writer may have used another origin earlier.
+    /// Advances a writer's closed timestamp after a push that ended at `last`. The pushed entries must be applied, and so must the writer's
+    /// other logs, up to the positions in `others`. One log is not enough, because the writer may have used another origin earlier.
     pub(crate) fn learn_closed_timestamp(&mut self, origin: Origin, last: Seq, others: &[Prefix]) {
         let complete = |prefix: &Prefix| self.has(prefix.origin, prefix.seq);
         let Some(log) = self.logs.get(&origin).filter(|log| log.applied >= last) else {

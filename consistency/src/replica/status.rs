@@ -36,7 +36,8 @@ pub struct PeerStatus {
     pub clock_disputed: bool,
     /// The measured round-trip time, or `None` before the first echo.
     pub round_trip: Option<Duration>,
-    /// This node has applied all writes that the peer had this long ago, in every shared shard. `None` if there is no such time.
+    /// How far this node may be behind the peer. In every shared shard, it has applied all of the peer's writes that
+    /// are older than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
     /// The number of shards in which this node lacks entries that the peer has announced.
     pub shards_behind: usize,
@@ -61,10 +62,10 @@ pub struct Status {
     pub store_sequence: u64,
     /// The latest value of the hybrid logical clock.
     pub hlc: Hlc,
-    /// The offset from the monotonic clock to the latest time that the node accepts as the present, in milliseconds.
+    /// The offset in milliseconds from the monotonic clock to the upper bound of the current time, as far as the node knows.
     pub present_ms: i64,
     /// The minimum amount by which the wall clock is ahead of the clocks of a majority of regions, in milliseconds. It is
-    /// negative if the clock is behind. `None` until the node knows the clocks of a majority without its own.
+    /// negative if the clock is behind. `None` until the node knows the clocks of a majority, not counting its own clock.
     pub clock_off_ms: Option<i64>,
     /// How long other nodes will still reject this node's messages, because it wrote while its clock was ahead.
     pub clock_ahead: Duration,

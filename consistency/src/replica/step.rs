@@ -46,7 +46,7 @@ pub(crate) struct Turn<'a> {
     moved: Vec<(ShardId, Origin)>,
     /// Whether this step has read one of its own writes.
     has_read_own_writes: Cell<bool>,
-    /// Whether this step has counted a vote that it also writes.
+    /// Whether this step has counted this node's own vote toward a quorum, although the vote is not durable yet.
     counted: bool,
     queued: Vec<Effect>,
     internal_events: BTreeSet<InternalEvent>,
@@ -85,7 +85,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Visits the records from `from` to before `to` in order, this step's own writes included.
+    /// Visits the records in the key range `from..to` in ascending order, including this step's own writes.
     pub(crate) fn scan(
         &self,
         family: Family,
@@ -146,12 +146,12 @@ impl<'a> Turn<'a> {
         })
     }
 
-    /// Writes a record.
+    /// Encodes and writes a record.
     pub(crate) fn store<T: Encode>(&mut self, family: Family, key: Bytes, value: &T) {
         self.put(family, key, value.to_record());
     }
 
-    /// Writes bytes.
+    /// Writes a record that is already encoded.
     pub(crate) fn put(&mut self, family: Family, key: Bytes, value: Bytes) {
         let value = Some(value);
         self.write(Write { family, key, value });
@@ -244,8 +244,8 @@ impl<'a> Turn<'a> {
         self.queued.push(Effect::Note(note));
     }
 
-    /// Records that this step counts a vote that it also writes. The step's effects then wait for the same durability as a
-    /// vote that is sent.
+    /// Records that this step counts this node's own vote toward a quorum before the vote is durable. The step's
+    /// effects must then wait until the vote is as durable as a vote that is sent to a peer.
     pub(crate) fn count_own_vote(&mut self) {
         self.counted = true;
     }

@@ -9,7 +9,7 @@
 //! * A *job* is a request in progress on this node.
 //! * A *group* is a batch: up to 32 operations on one row, with a number that stays the same in all attempts.
 //! * A *round* is one exchange of requests and responses. Responses repeat its number, so late ones can be ignored.
-//! * A *kept* ballot is a reserved ballot.
+//! * A *kept* ballot is the code's name for a reserved ballot, which lets a coordinator skip the prepare phase of its next write.
 //! * The *owner* of a contended row is the coordinator to which other coordinators forward their batches. Ownership is
 //!   only a hint, and grants no exclusive right.
 //! * The *shard epoch* changes when a replica recovers lost votes. Every vote carries it.
@@ -108,7 +108,7 @@ pub(super) struct StrongState {
     /// The writes that messages must wait for.
     dependencies: dependencies::Dependencies,
     tables: stored::StoredTables,
-    /// Promises that were answered without being written. Only a mutant makes any.
+    /// Promises that were sent without being stored. Only mutants make such promises.
     #[cfg(feature = "mutants")]
     unwritten: BTreeMap<Row, Ballot>,
 }

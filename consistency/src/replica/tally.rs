@@ -273,7 +273,8 @@ impl Replica {
         faults
     }
 
-    /// Marks the shared shards as not agreed, so that this node learns the log positions again from a peer that has lost its store.
+    /// Marks the shards that are shared with a peer as changed, so that this node learns the peer's log positions
+    /// again. Called when the peer has lost its store.
     pub(crate) fn disagree(&mut self, with: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
             let shards = self.shards.iter();
@@ -289,8 +290,8 @@ fn is_stated(held: &Shard, me: NodeId) -> bool {
     held.logs_of(me).next().is_some() || held.seals.vouched_by(me).next().is_some()
 }
 
-/// The heartbeat items with which this node vouches for a shard's unresponsive writers. Listing a shard replaces all earlier
-/// vouching in it, so an incremental heartbeat must name the shard even if this node has no log there.
+/// The heartbeat items with which this node vouches for a shard's unresponsive writers. The receiver discards earlier vouching only
+/// in the shards that a heartbeat lists. An incremental heartbeat must therefore list the shard even if this node has no log in it.
 fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (Origin, Seq)> + '_ {
     let is_unnamed = is_change && !held.seals.0.is_empty() && held.logs_of(me).next().is_none();
     let of_writer = |writer| {

@@ -15,7 +15,7 @@ use crate::replica::step::Turn;
 
 impl Replica {
     /// Updates the sender's state, and returns whether to process its message. The sender must be a known node of this
-    /// cluster, in a run that is not outdated.
+    /// cluster, and the message must not come from an earlier run of that node.
     pub(super) fn admit_envelope(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
@@ -88,7 +88,8 @@ impl Replica {
         peer.answered_at = Some(now);
         peer.reset_connection_state();
         self.send_configuration(turn, node);
-        // A node that lost data also asks, because the peer may know a higher start number and would then drop its messages.
+        // A node that lost data also sends the startup check. The peer may know a higher start number for this node,
+        // and would then drop its messages.
         if !self.votes() {
             self.send_startup_check(turn, node);
         }
@@ -174,7 +175,8 @@ impl Replica {
         peer.remembers = heartbeat.remembers;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
         (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
-        // Ignore a heartbeat that builds on one that this node missed. It is not echoed, so the peer's next heartbeat lists all logs.
+        // A heartbeat lists the changes since an earlier heartbeat. Ignore the list if this node missed that earlier
+        // heartbeat. This node then sends no echo for it, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {
             self.apply_heartbeat(turn, from, heartbeat, hlc, sent_at);
             self.end_lateness(turn, from);

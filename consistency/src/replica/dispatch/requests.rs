@@ -38,8 +38,8 @@ impl Replica {
         };
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
-        // Adopting the issue time puts it below the clock's durable bound. After a restart, the node then knows that it may
-        // have served the request.
+        // Advance the clock to the request's issue time, so that the clock's stored upper bound covers that time. After
+        // a restart, the node then knows that it may have served the request.
         let known = match issued {
             Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
             _ => Ok(()),

@@ -44,9 +44,10 @@ pub(crate) struct ShareWaiter {
     asked_at: Duration,
 }
 
-/// The side that spends and requests shares.
+/// Spending this node's share, and requesting shares from other nodes.
 impl Replica {
-    /// Whether this node's shares cover everything that a command spends. If not, requests the rest from other nodes, and the job waits.
+    /// Whether this node's shares cover everything that a command spends. If they do not, this node requests the rest
+    /// from other nodes, and the job waits.
     pub(crate) fn has_enough_shares(
         &mut self,
         turn: &mut Turn<'_>,
@@ -106,7 +107,7 @@ impl Replica {
             return quota.share(|_| true);
         }
         match self.membership.standing() {
-            // The shares of earlier incarnations may have been spent by late writes.
+            // Late writes (from before this region's eviction) may have spent the shares of this node's earlier incarnations.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
                 let own = self.logs.origins().iter().filter(present);
@@ -125,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// Extends a change so that it also transfers to this node the shares that it holds for former replicas. No share then
-    /// becomes negative, and another node can hold those shares after rebalancing.
+    /// This node may hold shares on behalf of former replicas. Extends a change so that it also transfers those shares to this
+    /// node. This keeps every share from becoming negative, even if rebalancing later gives another node the role of holding them.
     pub(crate) fn with_inherited(
         &self,
         mut change: Quota,
@@ -148,8 +149,8 @@ impl Replica {
         held.is_some_and(|held| held.placement.stage() > Some(Stage::Learning))
     }
 
-    /// The replica that holds a node's share, which is normally the node itself. If the node is not a replica of the row,
-    /// because it has left or because a backup came from another cluster, one of the replicas holds the share for it.
+    /// The replica that holds a node's share, which is normally the node itself. The node may not be a replica of the row, because
+    /// it has left or because a backup came from another cluster. In that case, one of the replicas holds the share on its behalf.
     pub(super) fn holder(&self, row: &Row, node: NodeId) -> Option<NodeId> {
         let voters = self.shards.get(&row.shard())?.placement.servers();
         if voters.contains(node) {
@@ -264,7 +265,7 @@ impl Replica {
     }
 }
 
-/// The side that transfers shares.
+/// Transferring shares to other nodes.
 impl Replica {
     /// Handles a peer's request for shares.
     pub(crate) fn on_ask_share(

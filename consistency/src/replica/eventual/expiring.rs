@@ -61,7 +61,7 @@ impl Replica {
             _ => return None,
         };
         let mut observed = before.cloned();
-        // A counter continues from its own totals, including those that the region has not committed yet.
+        // The new totals build on this node's previous totals, including those in entries that the region has not committed yet.
         if matches!(update, Update::Increment(_) | Update::Reset) {
             for change in self.uncommitted_changes(row) {
                 let observed = observed.get_or_insert_with(|| change.state.clone());

@@ -78,7 +78,8 @@ impl Replica {
 
     /// The time at which a request evaluates expiry. It is never earlier than a time that the session has seen.
     fn moment_for(&self, turn: &Turn<'_>, request: &Request) -> Hlc {
-        // If the clock is further ahead than this, the cause was a wrong wall clock that has since been corrected.
+        // Limit how far the hybrid clock may be ahead of the wall clock. A larger lead comes from a wrong wall clock
+        // that has since been corrected.
         let latest = Hlc::from_ms(turn.now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS);
         let moment = self.clock.moment(turn.now).min(latest);
         moment.max(request.context.newest())
@@ -179,7 +180,7 @@ impl Replica {
             answer,
             level: request.level,
             context,
-            // A read must not wait for a sync only because time has passed.
+            // Stay within the clock's stored upper bound. A later timestamp would make even a read wait for a sync.
             hlc: self.clock.within_reserve(),
             receipt: Receipt {
                 staleness: self.staleness(turn.now.monotonic, shard),
@@ -439,7 +440,7 @@ impl Replica {
             })
     }
 
-    /// Changes that together contain all uncommitted writes of this node to a counter or a quota.
+    /// The changes that together contain all of this node's uncommitted writes to a counter or a quota.
     pub(crate) fn uncommitted_changes<'a>(
         &'a self,
         row: &'a Row,
@@ -462,8 +463,9 @@ impl Replica {
             .map_or(0, |log| log.logged)
     }
 
-    /// An upper bound for the staleness of a local read: the longest time since this node last had all writes of another replica. It does
-    /// not depend on wall clocks. Returns `None` if no bound is known, for example because this node may lack its own writes.
+    /// An upper bound for the staleness of a local read. For each other writer, it takes the time since this node last
+    /// had all of that writer's entries, and returns the maximum. It does not depend on wall clocks. Returns `None` if
+    /// no bound is known, for example because this node may lack its own writes.
     pub(crate) fn staleness(&self, now: Duration, shard: ShardId) -> Option<Duration> {
         if !self.votes() || self.lacks_missed(shard) || self.is_unrecoverable(shard) {
             return None;

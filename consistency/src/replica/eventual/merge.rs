@@ -1,7 +1,7 @@
 //! Restores rows from a backup by appending them to the node's own log as ordinary entries.
 //!
 //! Merging is idempotent, so a row can be restored over any existing state, and more than once. The row normally keeps
-//! its stamps and dots. The results of another cluster's strong operations are renamed (`value/chains.rs`). The causal
+//! its stamps and dots. The results of another cluster's strong operations get new IDs (`value/chains.rs`). The causal
 //! dependencies of the original writes are not restored, because a backup is not a snapshot of one moment.
 
 use crate::clock::Hlc;
@@ -58,8 +58,8 @@ impl Replica {
         })
     }
 
-    /// Whether a row from a backup contains only data that has since been deleted here. The tombstone may already be collected. In
-    /// that case, this node had applied all earlier writes of this cluster, except for lost writes.
+    /// Whether a row from a backup contains only data that has since been deleted here. If the tombstone has been collected, the check
+    /// uses the collection's watermark: this node has applied all of the cluster's writes up to that time, except for lost writes.
     pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
         let Command::Merge(row, cluster, state) = command else {
             return false;
@@ -82,7 +82,7 @@ impl Replica {
                 let unknown = lost(written) || self.is_late(row.shard(), state);
                 let was_here = match register.marker.tag {
                     Tag::Entry(dot) => held.applied(dot.origin) >= dot.seq,
-                    // A quorum has stored a strong write.
+                    // A strong write cannot have been lost, because a quorum has stored it.
                     Tag::Strong(..) => true,
                 };
                 written <= gone && (was_here || !unknown)
@@ -98,10 +98,13 @@ impl Replica {
         known && gone > Hlc::ZERO && *cluster == self.topology.cluster
     }
 
-    /// Returns the state to merge for a row that this cluster wrote. If tombstones have been collected since, the merge must not
-    /// restore the writes that they deleted. A write that they did not cover counts as a new write, with a version above the
-    /// tombstones and below all newer writes. A write from an outdated store (`membership/rejoin/stores`) takes the dot of the
-    /// merging entry, because no replica will ever apply its original entry.
+    /// Returns the state to merge for a row from a backup of this cluster.
+    ///
+    /// - If tombstones have been collected since the backup, the merge must not restore the writes that they deleted.
+    /// - An old write that those tombstones did not delete counts as a new write. Its version is above the tombstones,
+    ///   and below all newer writes.
+    /// - A write from an outdated store (`membership/rejoin/stores`) takes the dot of the merging entry, because no
+    ///   replica will ever apply its original entry.
     pub(crate) fn merge_from_same_cluster(
         &self,
         row: &Row,
@@ -116,7 +119,8 @@ impl Replica {
             State::Register(mut register) => {
                 let forgotten = record.is_none_or(|it| it.retired);
                 let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
-                // The strong version may belong to a row whose tombstone was collected. Later writes restarted at 0, and would lose.
+                // The write's strong version may date from before the row's tombstone was collected. Later writes
+                // started again at version 0, and would wrongly lose to it.
                 let (was, here) = (
                     register.marker.strong_version,
                     record.map_or(0, |it| it.state.strong_version()),

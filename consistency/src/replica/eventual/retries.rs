@@ -27,21 +27,21 @@ use crate::replica::shard::PendingReply;
 use crate::replica::step::Turn;
 use bounded_map::{BoundedMap, HashedKey};
 
-/// A session.
+/// The key is a session ID.
 impl HashedKey for u64 {
     fn hashed(&self) -> u64 {
         xxh3_64(&self.to_le_bytes())
     }
 }
 
-/// A session and the number of a request.
+/// The key is a session ID and the number of a request in that session.
 impl HashedKey for (u64, u32) {
     fn hashed(&self) -> u64 {
         xxh3_64(&((u128::from(self.0) << 32) | u128::from(self.1)).to_le_bytes())
     }
 }
 
-/// A session and a row.
+/// The key is a session ID and a row.
 impl HashedKey for (u64, Row) {
     fn hashed(&self) -> u64 {
         xxh3_64(self.1.as_bytes()) ^ self.0.hashed()
@@ -61,7 +61,7 @@ pub(crate) struct RecentRequests {
     elsewhere: BoundedMap<(u64, u32), ()>,
     /// A request that was issued before this time may have been accepted and then evicted.
     watermark: Hlc,
-    /// The watermark to use while the store may have lost data.
+    /// A higher watermark, which applies to retries while the store may have lost data.
     unconfirmed_watermark: Hlc,
     /// Whether rebalancing has added this node to the cluster since startup.
     has_joined: bool,
@@ -81,7 +81,7 @@ enum RetryStatus {
     New,
     /// This node accepted the request in its current run, with this entry and this answer.
     Here(Dot, Answer, Context),
-    /// A later request of the same session was accepted, so this one may have been accepted too.
+    /// A later request of the same session was accepted, so this request may have been accepted too.
     Overtaken,
     /// The request may have been accepted. The message explains why this node cannot tell.
     Unclear(&'static str),
@@ -119,8 +119,8 @@ impl RecentRequests {
         self.watermark = self.watermark.max(self.unconfirmed_watermark);
     }
 
-    /// Rebalancing is adding this node. A removed node may have had the same name or number, so a retry that names this node
-    /// may mean the removed node.
+    /// Records that rebalancing is adding this node. A removed node may have had the same name or number, so the first
+    /// attempt of a retry that names this node may have gone to the removed node.
     pub(crate) fn note_join(&mut self) {
         self.has_joined = true;
     }
@@ -143,8 +143,8 @@ impl RecentRequests {
         self.remember(row, AcceptedRequest { id, here: None });
     }
 
-    /// Removes a forwarded request that the other node has definitely rejected. Its record also covered the session's
-    /// earlier requests, so those stay marked as possibly accepted.
+    /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay
+    /// marked as possibly accepted, because the removed record also stood for them.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
         let elsewhere = |taken: &&AcceptedRequest| taken.id.seq == id.seq && taken.here.is_none();
@@ -183,7 +183,8 @@ impl RecentRequests {
     fn remember(&mut self, row: Row, mut taken: AcceptedRequest) {
         let key = (taken.id.session, row);
         if let Some(before) = self.answers.get(&key) {
-            // Keep the newest issue time, so that the watermark covers all these requests when the record is evicted.
+            // Keep the newest issue time of the session's requests to this row, so that the watermark covers all of
+            // them when the record is evicted.
             let issued = taken.id.issued.max(before.id.issued);
             if before.id.seq > taken.id.seq {
                 taken = before.clone();
@@ -273,8 +274,9 @@ impl Replica {
         true
     }
 
-    /// Prepares an eventual or session write for forwarding to a node that has not seen it. That node cannot check for earlier attempts, so
-    /// this node must confirm that the request is new. Later requests of the session may have been accepted while this one waited.
+    /// Prepares an eventual or session write for forwarding to a node that has not seen it. That node cannot check for
+    /// earlier attempts, so this node must confirm that the request is new. The request counts as new even if later
+    /// requests of its session were accepted while it waited.
     pub(crate) fn prepare_forwarded_write(
         &mut self,
         turn: &Turn<'_>,
@@ -362,9 +364,9 @@ impl Replica {
         }
     }
 
-    /// The issue time before which an unknown request may have been accepted by an earlier run. A store that was rolled back
-    /// has a watermark that is too low, so retries get a higher one until the store is confirmed. The same applies to a new
-    /// node, which does not know the requests of its predecessor.
+    /// The issue time before which a request that is not remembered may still have been accepted. If the store was rolled back,
+    /// the normal watermark is too low, so retries use a higher watermark until peers have confirmed the store. A node that has
+    /// just joined also uses the higher watermark, because a removed node with the same number may have accepted the request.
     fn recall_watermark(&self, request: &Request) -> Hlc {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;

@@ -1,13 +1,14 @@
-//! Spreads the shares of each quota across its regions in the background, so that a lost region strands only its own part.
+//! Spreads the shares of each quota across its regions in the background, so that the loss of a region makes only that
+//! region's part unavailable.
 //!
 //! The *even part* of a quota is the sum of the shares in the reachable regions, divided by their number and rounded up. If a region
 //! holds more than the even part plus a quarter, its nodes transfer the excess to the regions that hold less than the even part.
 //!
-//! A transfer is the same log entry that answers a request for shares, and a node transfers only its own share. Spreading therefore
-//! cannot oversell, even if the node's view of the other regions is stale.
+//! A transfer uses the same kind of log entry as the response to a request for shares, and a node transfers only its
+//! own share. Spreading therefore cannot oversell, even if the node's view of the other regions is stale.
 //!
-//! Transfers end, because they go only from regions above the even part to regions below it. The tolerance of a quarter keeps
-//! single sales from causing transfers.
+//! Spreading terminates, because transfers go only from regions above the even part to regions below it. The tolerance
+//! of a quarter keeps small decrements from causing transfers.
 //!
 //! A node checks a row shortly after the row changes. It scans all quota rows once after it starts, after rebalancing, when a peer
 //! returns, and when its queue of changed rows overflows. At other times an unchanged quota costs nothing.
@@ -42,7 +43,7 @@ pub(super) struct QuotaSpreading {
     needs_scan: bool,
     /// The peers that could receive shares at the last check. `None` while spreading is paused.
     receivers: Option<BTreeSet<NodeId>>,
-    /// The configuration version of the last rebalancing stage at that check.
+    /// The rebalancing stage at the last check, identified by its configuration version.
     stage: u64,
 }
 
@@ -126,7 +127,8 @@ impl Replica {
             .filter(|id| self.topology.voting_regions(*id).nth(1).is_some())
     }
 
-    /// Whether this node knows its shares and can write. Rebalancing changes which node holds the shares of former replicas.
+    /// Whether this node may transfer shares: it must know its shares and be able to write. Spreading pauses during
+    /// rebalancing, which changes the node that holds the shares of former replicas.
     fn may_spread(&self) -> bool {
         self.votes()
             && !self.awaits_late_writes()
@@ -160,7 +162,7 @@ impl Replica {
             return Ok(());
         }
         if self.is_collecting_shares(&row) {
-            // A transfer would undo the work of the waiting write.
+            // A transfer would give away the shares that the waiting write has collected.
             self.eventual.spreading.enqueue(row, turn.now.monotonic);
             return Ok(());
         }
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn spreading_ends_with_no_region_above_the_bound() {
+    fn spreading_terminates_with_no_region_more_than_a_quarter_above_an_even_split() {
         let amounts = [0, 1, 2, 7, 100, u64::MAX / 8];
         for regions in 1..=5 {
             for case in 0..amounts.len().pow(regions) {

@@ -68,7 +68,8 @@ impl Replica {
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let mut digests = self.group_digests(turn, with).to_vec();
-        // The peer returns only the groups that differ, but `stable` streams need its positions in these.
+        // `stable` change streams need the peer's log positions in these groups. The peer returns only the groups whose
+        // digests differ, so invert their digests to force a difference.
         for group in self.groups_with_unconfirmed_evicted_logs(with) {
             digests[group] = !digests[group];
         }
@@ -76,7 +77,7 @@ impl Replica {
         self.send(turn, with, Message::ExchangeRequest { digests });
     }
 
-    /// The groups in which a peer has not confirmed that it holds the entries of evicted nodes.
+    /// The groups of shards in which a peer has not confirmed that it holds the entries of evicted nodes.
     fn groups_with_unconfirmed_evicted_logs(&self, with: NodeId) -> BTreeSet<usize> {
         let has_evicted = self.peers.keys().any(|it| self.is_evicted(*it));
         let Some(peer) = self.peers.get(&with).filter(|_| has_evicted) else {
@@ -97,8 +98,8 @@ impl Replica {
             .collect()
     }
 
-    /// Replies with the version vectors of the groups whose digests differ, as many as fit into one reply. The next reply
-    /// continues where this one ends, so that every shard is eventually covered.
+    /// Replies with the version vectors of the groups whose digests differ, as many as fit into one reply. The next
+    /// reply continues where this reply ends, so that every shard is eventually covered.
     pub(crate) fn on_exchange_request(
         &mut self,
         turn: &mut Turn<'_>,
@@ -187,7 +188,7 @@ impl Replica {
         }
     }
 
-    /// After a pull has been answered, lets the other peers that are ahead in the shard be pulled.
+    /// After a pull of a shard has been answered, starts the queued pulls from other peers that are ahead in that shard.
     pub(crate) fn pull_from_other_peers(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let ahead = self
             .peers
@@ -338,11 +339,12 @@ impl Replica {
         }
         let whole = self.adopt_statements(shard, &statements) && !more;
         self.progressed(turn, shard);
-        // Pull again only after progress. Rejected entries would be sent in an endless loop, so they wait for the next exchange.
+        // Pull again only if the reply made progress. Otherwise, entries that this node rejects would be requested in
+        // an endless loop. The next exchange requests them again.
         if more && self.applied_in(shard) > before {
             self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
-            // This run requested the reply, and no entry is missing up to the stated positions.
+            // The pull was sent since this node's startup, and no entry is missing up to the positions that the peer has reported.
             turn.emit(InternalEvent::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
@@ -401,7 +403,7 @@ impl Replica {
         turn.emit(InternalEvent::Progressed(shard));
     }
 
-    /// Stops waiting for entries that a node announced but that no longer exist, because its logs ended earlier.
+    /// Stops waiting for entries that a node announced but that no longer exist, because the node's logs have since been shortened.
     pub(crate) fn forget_reached(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;

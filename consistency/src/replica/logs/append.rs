@@ -124,12 +124,12 @@ impl Replica {
         }
     }
 
-    /// Sends a new entry immediately. A backlog is sent in chunks, each after the previous one is acknowledged.
+    /// Sends a new entry immediately. A backlog is sent in chunks, and each chunk waits until the previous chunk is acknowledged.
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let takes = self.peers.get(&node).is_some_and(|p| p.up)
             && self.committers(shard).is_some_and(|it| it.has(node));
-        // A store that was rolled back could resend entries beyond the log ends in a roster. Their rows may have been
-        // deleted since, and the tombstones collected.
+        // Push only after the region has confirmed this node's store. A store that was rolled back could resend entries
+        // beyond the log ends in a roster, which could restore rows whose tombstones have been collected.
         let is_sure = self.remembers_promises(shard) || self.rules.broken(Mutant::PushedInDoubt);
         // Nothing is pushed between two terms.
         let Some(term) = self.open_term(shard).filter(|_| takes && is_sure) else {
@@ -166,7 +166,8 @@ impl Replica {
                 first,
                 entries,
             },
-            // A pull may have delivered entries of a later term, at positions where the neighbour has void entries.
+            // Report no commit if the log may have void entries. This node may have pulled entries of a later term, and
+            // the neighbour would apply its own void entries at those positions.
             committed: if may_be_void { 0 } else { held.applied(origin) },
             silent: false,
             others: held.other_ends(origin),
@@ -214,7 +215,7 @@ impl Replica {
             held.pushed.remove(&(origin, node));
         }
         self.push_to(turn, shard, origin, node);
-        // A note is an effect, so add one only if the step already has effects.
+        // Report the resend only if the step has other effects. A step that sent nothing must not gain an effect only from this note.
         if again && turn.has_effects() {
             turn.note(Note::PushedAgain);
         }
@@ -255,8 +256,8 @@ impl Replica {
         turn.emit(InternalEvent::Committed(shard));
     }
 
-    /// Removes the uncommitted entries up to `upto` without shipping them, because they are void or a peer has returned them
-    /// as committed. Later pushes then show a gap, so that receivers do not assume that they have all older entries.
+    /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them back
+    /// as committed. Skips a push number, so that receivers see a gap and do not assume that they have all older entries.
     pub(crate) fn drop_uncommitted(
         &mut self,
         shard: ShardId,
@@ -366,7 +367,8 @@ impl Replica {
             return;
         }
         let last = last_of(&run);
-        // The message determines whether the entries are committed, because during rebalancing the sender may use a different replica set.
+        // Use the message, not the local placement, to decide whether the entries are committed. During rebalancing,
+        // the sender may use a different replica set.
         let mut near = self.is_near(from) && committed < last;
         if self.rules.broken(Mutant::PushTakenForCommitted) {
             near = self.commits_for(shard, from);
@@ -490,8 +492,8 @@ impl Replica {
         }
     }
 
-    /// Commits pending entries when this node votes again, which proves that they are not void. If rebalancing has made this
-    /// node the only replica in its region, no acknowledgement would trigger the commit.
+    /// Commits pending entries when this node starts voting again, because it then knows that they are not void. This cannot
+    /// be left to acknowledgements: if rebalancing has made this node the only replica in its region, none will arrive.
     pub(crate) fn commit_pending_entries(&mut self, turn: &mut Turn<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {

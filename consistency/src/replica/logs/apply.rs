@@ -98,8 +98,9 @@ impl Replica {
         true
     }
 
-    /// Called when a peer has more of this node's log than the local store has. Entries leave the writer only when they are durable, so the
-    /// store has lost data. The exception is a log that ended with an earlier loss, of which a peer may have kept more than recovery found.
+    /// Called when a peer has more of this node's log than the local store has. A writer sends only durable entries, so
+    /// the local store must have lost data. The exception is a log that ended with an earlier data loss, because a peer
+    /// may have kept entries that the recovery did not find.
     pub(crate) fn on_unknown_own_entries(
         &mut self,
         turn: &mut Turn<'_>,

@@ -201,7 +201,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Repeats at startup which entries the store may delete.
+    /// Reports again at startup which entries the store may delete.
     pub(crate) fn emit_all_dispensable(&mut self, turn: &mut Turn<'_>) {
         self.logs.history.store(turn);
         for (shard, held) in &self.shards {
@@ -211,7 +211,8 @@ impl Replica {
         }
     }
 
-    /// Allows the store to delete the entries that neither replicas nor change streams need, if they reach beyond `told`.
+    /// Allows the store to delete the entries that neither replicas nor change streams need. Does nothing if they end
+    /// at or before `told`, the position that was already reported.
     fn emit_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
@@ -289,7 +290,8 @@ impl Replica {
             if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
                 segments.subtract((shard, origin), &kept);
             }
-            // The entries are deleted one by one. If the shard returns, the store must keep the history that is copied back.
+            // Withdraw the permission to delete entries, because the store must keep a copied history if the shard
+            // returns. The current entries are deleted individually instead.
             turn.push_effect(Effect::Dispensable {
                 shard,
                 origin,
@@ -321,7 +323,8 @@ impl Replica {
             }
             while self.drop_segment(turn, keyspace, old) {}
         }
-        // A burst of writes must not invalidate the cursor of a reader that follows closely.
+        // The size limit spares recent segments, so that a burst of writes does not invalidate the cursor of a reader
+        // that is nearly up to date.
         let mut recent = Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
         if self.rules.broken(Mutant::SizeLimitDropsRecentHistory) {
             recent = Hlc::from_ms(turn.now.wall_ms);

@@ -23,7 +23,7 @@ pub(super) struct Origins {
     pub(super) all: Vec<Origin>,
     /// Whether the last origin was created since startup.
     pub(super) is_fresh: bool,
-    /// The number of leading origins whose logs ended with a data loss.
+    /// The number of origins at the start of `all` whose logs ended with a data loss.
     lost: usize,
 }
 
@@ -61,7 +61,8 @@ impl Replica {
 
     /// Creates an origin that no log has used yet.
     pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        // A store without origins may be a copy from before the first entry, so only a confirmed store uses the node's incarnation.
+        // Use the node's incarnation only if peers have confirmed the store. An unconfirmed store without origins may
+        // be an old copy of a store that later used that incarnation.
         let first = self.logs.origins.all.is_empty() && self.votes();
         let incarnation = match first {
             true => self.me.incarnation,

@@ -5,8 +5,8 @@
 //! immediately forwards the message under the original sender's name, and each receiver replies to the original sender.
 //! The forwarded message claims nothing about the relay's own store.
 //!
-//! A relay keeps no state, so its failure is equivalent to a lost message. Small requests, retransmissions and entries
-//! for which a client awaits other regions go directly to every receiver.
+//! A relay keeps no state, so its failure is equivalent to a lost message. Small requests and retransmissions go
+//! directly to every receiver. So does an entry whose client is waiting for other regions to store it.
 
 use std::time::Duration;
 

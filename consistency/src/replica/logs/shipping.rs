@@ -117,7 +117,7 @@ impl Replica {
     /// `None` if the node is not connected.
     fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
         let peer = self.peers.get_mut(&node)?;
-        // Pushes within a region are not numbered, because the peer receives the entries of other shards as a neighbour.
+        // Pushes within a region are not numbered. The peer may receive the entries of other shards as a neighbour, outside this sequence.
         let place = (peer.region != self.me.region).then(|| peer.next_place(complete));
         if !whole {
             peer.skip_push();

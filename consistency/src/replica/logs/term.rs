@@ -25,10 +25,10 @@ use crate::roster::Decree;
 use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
-/// Marks the term number in a push as the term of a seal. The term numbers of rosters never have this bit.
+/// A flag in the term number of a push, set if the term comes from a seal. The term numbers of rosters never have this bit.
 const SEALED: u64 = 1 << 63;
 
-/// Queries.
+/// Loading and querying the state of terms and seals.
 impl Replica {
     /// Loads the promised and accepted ballots at startup.
     pub(crate) fn restore_seals(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
@@ -71,7 +71,7 @@ impl Replica {
         self.shards.get(&shard).map_or(0, |it| it.logged(origin))
     }
 
-    /// Whether this node may commit its entries now. It may not between two terms.
+    /// Whether this node may commit its entries now. It must not commit between two terms.
     pub(crate) fn may_commit(&self, shard: ShardId) -> bool {
         self.seal_of(shard, self.me.node).is_open()
             || self.committers(shard).is_none()
@@ -129,7 +129,7 @@ impl Replica {
     }
 }
 
-/// Updates and message handlers.
+/// Updating terms and seals, and handling their messages.
 impl Replica {
     /// Sets and stores the seal state for a writer's logs.
     pub(crate) fn keep_seal(
@@ -152,7 +152,8 @@ impl Replica {
         }
         self.membership.recheck_seals_of(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
-            // The last heartbeat vouched for the writer only up to now. A later push must not extend that statement.
+            // This node's vouching for the writer may have changed, so the next heartbeat must list the shard. If the
+            // vouching has ended, skip a push number, so that later pushes do not extend the vouching of the last heartbeat.
             self.note_assigned(shard);
             if seal.chosen_in.is_none() {
                 self.peers.values_mut().for_each(|it| it.skip_push());

@@ -1,7 +1,7 @@
 //! Log truncation: drops the entries that replication no longer needs.
 //!
-//! An entry is dropped when all replicas have it. So that an unreachable replica cannot fill the disks of the others,
-//! an entry is also dropped when the logs exceed a size or age limit of [`Retention`]. A replica that lacks a dropped
+//! An entry is dropped when all replicas have it. An entry is also dropped when the logs exceed a size or age limit of
+//! [`Retention`], so that an unreachable replica cannot fill the disks of the others. A replica that lacks a dropped
 //! entry receives the shard's rows instead (`membership/transfer/rows.rs`).
 //!
 //! These limits never drop a node's own entries if no other replica has them. If those entries alone reach the size
@@ -34,8 +34,8 @@ pub struct Retention {
     pub held: Seq,
     /// The maximum number of entries in each log that are kept for lagging replicas.
     pub lacking: Seq,
-    /// The approximate maximum size of all logs together, in bytes. If the entries that only this node has reach this size,
-    /// the node rejects eventual writes.
+    /// The approximate maximum size of all logs together, in bytes. If this node's unreplicated entries reach this
+    /// size, the node rejects eventual writes.
     pub bytes: u64,
     /// How long entries are kept for lagging replicas.
     pub age: Duration,
@@ -72,7 +72,7 @@ impl Default for Retention {
 pub(crate) struct LogUsage {
     /// Whether all logs together exceed the size limit.
     too_large: bool,
-    /// Whether the entries that only this node has reach the size limit.
+    /// Whether this node's unreplicated entries have reached the size limit.
     pub(crate) backlog_full: bool,
     /// The last shard that the current truncation pass has visited.
     last_visited: Option<ShardId>,

@@ -1,9 +1,8 @@
 //! The conflict log: register values that lost to a concurrent write. [`crate::conflict`] defines a conflict.
 //!
-//! Each node records the conflicts that it observes, in the same batch as the row. This needs no messages, and writes
-//! that follow each other record nothing. The node that accepted the losing write always detects the conflict when the
-//! winning write arrives, and the other replicas usually detect it too. Several nodes can therefore report the same
-//! conflict, under the same ID.
+//! Each node records the conflicts that it observes, in the same batch as the row. This needs no messages, and an ordinary
+//! overwrite records nothing. The node that accepted the losing write always detects the conflict when the winning write arrives,
+//! and the other replicas usually detect it too. Several nodes can therefore report the same conflict, under the same ID.
 //!
 //! Suppose that a partitioned node writes a row many times. Only its last write loses to the other regions, because the
 //! node itself replaced the earlier ones. The other replicas receive these writes one at a time, however, so each new
@@ -42,7 +41,8 @@ pub(crate) struct ConflictLog {
     pub(crate) found: BTreeMap<KeyspaceId, u64>,
     /// The size limit of the log.
     bytes_max: u64,
-    /// The keyspaces whose conflicts are being dropped, and the number of the next conflict to examine.
+    /// The keyspaces that have left this region, and whose conflicts are being dropped. `swept` is the number of the
+    /// next conflict to check.
     departed: BTreeSet<KeyspaceId>,
     swept: u64,
 }
@@ -84,7 +84,8 @@ impl Replica {
         self.maintenance.conflicts.sweep(turn, departed, most);
     }
 
-    /// The keyspaces that are not placed in this region, and of which this node holds no shard. A removed node keeps all its records.
+    /// The keyspaces that have left this node: they are not placed in this region, and this node holds none of their
+    /// shards. Empty on a removed node, which keeps all its records.
     fn departed_keyspaces(&self) -> BTreeSet<KeyspaceId> {
         if !self.topology.has(self.me.node) {
             return BTreeSet::new();
@@ -145,7 +146,8 @@ impl ConflictLog {
         self.shorten(turn);
     }
 
-    /// Drops the last conflict that this write's node lost, if the write itself replaces the losing value.
+    /// Drops a recorded conflict that `write` makes obsolete. That is the case if the conflict's losing value came from
+    /// the same node as `write`, and the node has since overwritten that value itself.
     fn drop_replaced(&mut self, turn: &mut Turn<'_>, row: &Row, write: &State) {
         let writer = write.stamp().and_then(written);
         if let Some((number, lost)) = writer.and_then(|(node, _)| last(turn, row, node))
@@ -183,8 +185,7 @@ impl ConflictLog {
         }
     }
 
-    /// Checks up to `most` conflicts, and drops those of departed keyspaces. Starts again with the oldest conflict when the set of these
-    /// keyspaces changes.
+    /// Checks up to `most` conflicts, and drops those of departed keyspaces. Starts again with the oldest conflict when `departed` changes.
     fn sweep(&mut self, turn: &mut Turn<'_>, departed: BTreeSet<KeyspaceId>, most: u64) {
         if departed != self.departed {
             (self.departed, self.swept) = (departed, 0);
@@ -237,7 +238,7 @@ fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
     }
 }
 
-/// The number and the losing state of the last conflict that a node's write to a row lost.
+/// Finds the last conflict on `row` in which a write of `node` lost. Returns the conflict's number and the losing state.
 fn last(turn: &Turn<'_>, row: &Row, node: NodeId) -> Option<(u64, State)> {
     let number = turn.load::<u64>(Family::Ledger, &layout::conflict_of(row, node));
     let number = number.ok().flatten()?;

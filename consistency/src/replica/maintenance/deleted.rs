@@ -1,7 +1,7 @@
 //! Finds the rows that were deleted long enough ago for tombstone collection (`tombstones.rs`).
 //!
-//! A shard is scanned only when one of its rows is due. The scan runs in small steps, so a concurrent read waits for at
-//! most one of them.
+//! A shard is scanned only when it may have a tombstone that is old enough. The scan runs in small steps, so a
+//! concurrent read waits for at most one step.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -32,7 +32,7 @@ pub(crate) struct TombstoneSearch {
     pub(crate) seen: Option<(ShardId, Bytes)>,
     /// The key after which the last batch of tombstones was found, and how often that batch has been retried.
     batch: (Option<(ShardId, Bytes)>, u8),
-    /// Whether votes on rows of that batch have been fixed since, which makes a retry worthwhile.
+    /// Whether this node has since resent or proposed a deletion for a row of the last batch, which makes a retry worthwhile.
     pub(crate) votes_fixed: bool,
 }
 
@@ -97,7 +97,7 @@ impl Replica {
         Ok(None)
     }
 
-    /// The shards that the next search passes, each with the key after which the search starts.
+    /// The shards that the next search visits, each with the key after which the search starts.
     pub(crate) fn next_tombstone_search(&self, now: Now) -> Vec<(ShardId, Bytes)> {
         let search = &self.maintenance.collection.search;
         let before = now.oldest_kept(self.retention.deleted);
@@ -114,7 +114,7 @@ impl Replica {
         first.clone().into_iter().chain(next).collect()
     }
 
-    /// The next shard that has a sufficiently old deletion and in which it is this replica's turn to lead.
+    /// The next shard that has a sufficiently old deletion, and whose collection this replica currently leads.
     fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
         let before = turn.now.oldest_kept(self.retention.deleted);
         for _ in 0..self.batches.tombstone_search_shards {
@@ -205,8 +205,8 @@ impl Replica {
         }
     }
 
-    /// Whether it is this replica's turn to lead. Replicas take turns by wall time. With clock skew two can lead at once, which is safe but
-    /// slower.
+    /// Whether it is this replica's turn to lead tombstone collection in a shard. Replicas take turns by wall time.
+    /// With clock skew, two replicas can lead at once, which is safe but slower.
     fn leads(&self, now: Now, shard: ShardId) -> bool {
         let nodes = self.shards.get(&shard).into_iter();
         let nodes = nodes.flat_map(|held| held.holders().nodes());

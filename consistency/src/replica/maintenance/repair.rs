@@ -56,7 +56,7 @@ pub use progress::{PairProgress, RepairProgress};
 /// The state of repair on one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// The sweep in progress, with its remaining comparisons.
+    /// The sweep in progress, with its remaining comparisons. A full sweep compares all shards that this node shares with its peers.
     sweep: Option<Sweep>,
     /// The number of full sweeps started since startup.
     begun: u64,
@@ -133,7 +133,8 @@ impl ComparisonTimeout {
         self.until = Some(now + silent);
     }
 
-    /// Whether the wait is over, if the peer's pauses may be `slower` times as long as the local pauses.
+    /// Whether the wait has timed out. The time allowed for the peer's scan is multiplied by `slower`, because the peer
+    /// may pause longer between steps.
     fn is_over(self, now: Duration, slower: u32) -> bool {
         self.until
             .is_some_and(|until| until + self.reading * slower <= now)
@@ -166,7 +167,7 @@ struct FollowerComparison {
     shards: Vec<ShardId>,
     urgent: bool,
     patience: ComparisonTimeout,
-    /// Set from the end of the scan until the leader requests rows.
+    /// The local sketch. It is kept from the end of the scan until the leader requests rows.
     sketch: Option<Sketch>,
 }
 
@@ -233,7 +234,7 @@ impl Replica {
             tries: 0,
             at: now + Duration::from_millis(REPAIR_AGAIN_MS),
         };
-        // Queue it once for all such rows, and ahead of the other shards, which may take hours.
+        // Queue one comparison for all old rows of the shard. Put it first, because comparing the other shards may take hours.
         let same =
             |it: &PendingComparison| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
         sweep.left.retain(|it| !same(it));
@@ -827,8 +828,8 @@ impl Replica {
             }
             return self.align_watermarks(turn, shard);
         }
-        // The sender's row may be the one that a disk fault affected. It therefore replaces the local row, as in a shard transfer, only if
-        // it is newer and the local row could be one that the sender has garbage-collected.
+        // A disk fault may have affected the sender's row, so the rows are normally merged. The sender's row replaces
+        // the local row only if it is newer, and if the sender may have garbage-collected the local row.
         let behind = watermarks.retired < retired;
         let outdated = self.record(turn, &row).is_ok_and(|mine| {
             mine.is_some_and(|mine| {

@@ -17,9 +17,9 @@
 //! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
-//! An interrupted collection can leave the replicas with different `retired` watermarks and no tombstone for a later collection. A
-//! replica rejects old rows from a peer with a lower watermark, which would block repair. Repair then starts a collection without
-//! rows, which only raises the watermark on all replicas.
+//! An interrupted collection can leave the replicas with different `retired` watermarks. If no tombstone remains, no
+//! later collection aligns them. A replica rejects old rows from a peer with a lower watermark, which would block
+//! repair. Repair therefore starts a collection without rows, which only raises the watermark on all replicas.
 //!
 //! Two more rules keep a removed row from returning:
 //!
@@ -58,7 +58,7 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Timer};
 
-/// The collection that this replica leads, and the search for the next one.
+/// The collection that this replica leads, and the search for more tombstones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Collection {
     /// When the collection timer fires.
@@ -77,8 +77,8 @@ struct CollectionRound {
     /// Whether the collection only aligns the watermarks.
     began_empty: bool,
     logged: BTreeMap<Origin, Seq>,
-    /// Each replica's start number when the collection began. A replica that has restarted may have lost its disk, and with it its
-    /// response.
+    /// Each replica's start number when the collection began. The response of a replica that has restarted since no
+    /// longer counts, because it may have lost its disk.
     starts: Vec<u64>,
     again_at: Duration,
     until: Duration,
@@ -109,7 +109,7 @@ impl CollectionRound {
 
 /// The leader's side.
 impl Replica {
-    /// Continues the current collection, or searches some rows for the next one.
+    /// Continues the current collection. If there is none, scans more rows for tombstones to collect.
     pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
         self.advance_collection(turn);
         let pause = match (
@@ -164,7 +164,8 @@ impl Replica {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
-        // A read-only replica has no votes to compare. It leads only for rows that it has retired, which the voters may have removed.
+        // A read-only replica has no votes to compare. It collects only the rows that it has already retired, because
+        // the voters may have removed those rows and would not collect them again.
         let serves = self.serves(shard);
         for (row, record) in rows.into_iter().filter(|(_, it)| serves || it.retired) {
             let Ok(slot) = self.load_slot(turn, &row) else {
@@ -334,8 +335,9 @@ impl Replica {
         }
     }
 
-    /// Handles rows for which a voter has accepted a higher ballot than the leader had at the time of its request. If the leader's ballot
-    /// has advanced too, it only repeats the request: two leaders that answer each other's proposals with new proposals would never agree.
+    /// Proposes the rows again for which a voter has accepted a higher ballot than the leader sent in its request. If
+    /// the leader has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could
+    /// answer each other's proposals with new proposals, and never agree.
     fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |asked: &Tombstone| {
@@ -347,7 +349,7 @@ impl Replica {
         self.absorb_deletions(turn, same.into_iter().map(|it| it.row).collect());
     }
 
-    /// Resends an accept request, in place of the proposer, to a voter that missed a deletion that other voters have accepted.
+    /// Sends a deletion that other voters have accepted to a voter that missed it. This repeats the original proposer's accept request.
     fn send_accepted(&mut self, turn: &mut Turn<'_>, to: NodeId, row: Row, room: &mut usize) {
         let Ok(Slot {
             accepted,
@@ -417,7 +419,7 @@ impl Replica {
     }
 }
 
-/// Every replica's side.
+/// The part of a collection that runs on every replica.
 impl Replica {
     /// Loads the stored watermarks at startup.
     pub(crate) fn restore_watermarks(&mut self, reader: &dyn Reader) -> Result<(), Damaged> {
@@ -467,11 +469,13 @@ impl Replica {
         self.send(turn, from, Message::Collected(answer));
     }
 
-    /// Whether a collection is too old to drop votes or retire rows here. A peer may have copied them, and would keep them permanently.
+    /// Whether a collection began too long ago to drop votes or retire rows here. A peer may have copied the votes or
+    /// rows since, and would keep them permanently.
     ///
-    /// If the shard's epoch is newer, a peer that lost its data may have recovered the votes, while the leader still counts the response of
-    /// its lost store. Also, a replica that copies rows takes the `retired` watermark as proof that no collection up to that time will
-    /// change them.
+    /// - If the shard's epoch is newer than the collection, a peer that lost its data may have recovered the votes. The
+    ///   leader would still count the response that the peer gave before the loss.
+    /// - If the `retired` watermark has reached the collection's start time, a peer may have copied the rows with that
+    ///   watermark. The peer takes it as proof that no collection up to that time will change the rows.
     fn is_overtaken(&self, ask: &Collect) -> bool {
         let epoch = self.epoch_of(ask.shard).unwrap_or_default();
         (ask.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
@@ -540,7 +544,7 @@ impl Replica {
             .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
         // A proposer whose ballot was promised after the agree phase may continue with the deleted value.
         let late = ask.step > Step::Agree && slot.promised > ask.promised;
-        // A failed condition leaves a slot without a state.
+        // A conditional write that failed on an absent row leaves an accepted value that has no state.
         let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
         let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
         let is_read_only =
@@ -548,7 +552,8 @@ impl Replica {
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
             Finding::Other
         } else if gone || is_read_only {
-            // The row is already retired, or this replica is read-only. No promise since then has revealed a value.
+            // The row is already retired, or this replica is read-only. In both cases, a later promise cannot have
+            // given the old value to a proposer.
             Finding::Same
         } else if late || young {
             Finding::Other
@@ -565,8 +570,8 @@ impl Replica {
         Ok((finding, slot.promised))
     }
 
-    /// Drops a read-only replica's slots for these rows, before any voter drops its own. They may hold values from before the deletion,
-    /// which would otherwise be the only votes left for a node that recovers votes.
+    /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may
+    /// hold values from before the deletion. If they remained, a node that recovers lost votes would find only those old values.
     fn drop_former_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
             return;

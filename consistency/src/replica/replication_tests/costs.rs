@@ -50,7 +50,7 @@ fn eventual_put_reads_its_row_once() {
 }
 
 #[test]
-fn kept_row_is_discarded_when_the_step_writes_it() {
+fn cached_row_is_discarded_when_the_step_writes_it() {
     let (bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
     let mut turn = Turn::new(bench.now, &bench.disk);
     turn.keep_row(row.clone(), None);
@@ -105,7 +105,7 @@ fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
 }
 
 #[test]
-fn deferred_bookkeeping_is_written_by_a_step_that_only_moves_a_log() {
+fn bookkeeping_is_written_at_once_if_a_step_changes_only_a_log_position() {
     let mut bench = Fixture::new(1, 1, 1);
     let mut turn = Turn::new(bench.now, &bench.disk);
     turn.move_log(row(1, 0).shard(), origin(1));

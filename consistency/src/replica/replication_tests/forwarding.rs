@@ -30,7 +30,7 @@ fn forwarded_requests_count_against_the_limit_of_open_requests() {
 }
 
 #[test]
-fn forwarding_sends_a_retry_to_its_first_node_during_that_nodes_shutdown() {
+fn retry_is_forwarded_to_the_original_node_even_if_that_node_is_shutting_down() {
     let mut bench = Fixture::new(1, 1, 1);
     bench.greet();
     bench.replica.peers.get_mut(&NodeId(1)).unwrap().is_stopping = true;

@@ -83,7 +83,8 @@ impl Replica {
         }
         self.sessions.closed_timestamps.due =
             now + Duration::from_millis(CLOSED_TIMESTAMPS_STORE_MS);
-        // A peer may write only to shards that this node does not hold, and this node may still be its last witness (`start`).
+        // Also store the progress of all peers. A peer whose writes go to shards that this node does not hold triggers no other write
+        // of that record. This node may still be the only one that can detect the peer's data loss (`membership/rejoin/start.rs`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
@@ -193,8 +194,8 @@ impl Replica {
         self.send(turn, to, Message::Heartbeat(heartbeat));
     }
 
-    /// Returns the number of the heartbeat on which the next heartbeat builds, the log positions to report, and where the following
-    /// part continues if the list is split.
+    /// Returns the number of the heartbeat since which changes are listed, and the changed log positions. If the list
+    /// is split, the result includes the cursor at which the next part continues.
     fn statement_to(&self, to: NodeId) -> (u64, StatedLogs) {
         let Some(peer) = self.peers.get(&to) else {
             return (0, StatedLogs::default());
@@ -206,7 +207,8 @@ impl Replica {
         let part = self.assigned(to, from, self.retention.heartbeat_logs);
         match (part, peer.last_ping) {
             (part, _) if part.1.is_none() || peer.takes_more => (peer.echoed, part),
-            // It is not yet known whether the peer supports split lists. This heartbeat lists nothing, and the peer does not believe it.
+            // It is not yet known whether the peer supports split lists. List nothing, and name a base heartbeat that
+            // the peer cannot have, so that the peer does not advance this node's closed timestamp.
             (_, None) => (u64::MAX, StatedLogs::default()),
             // The peer runs version 0.1.0, which does not support split lists.
             (_, Some(_)) => (peer.echoed, self.assigned(to, from, usize::MAX)),
@@ -223,7 +225,7 @@ impl Replica {
         if let Some(echo) = heartbeat.echo {
             peer.take_echo(echo.ping, Duration::from_micros(echo.held_us), now);
         } else if !self.rules.broken(Mutant::OutdatedEchoKept) {
-            // The peer has forgotten our heartbeats, so it would not believe a heartbeat that builds on them.
+            // The peer has forgotten this node's heartbeats, so it would ignore a heartbeat that lists only the changes since then.
             peer.forget_echo();
         }
         peer.record_heartbeat(heartbeat.ping, false, now);
@@ -260,7 +262,8 @@ impl Replica {
             else {
                 continue;
             };
-            // A log may end before a position that was reported earlier. A report from a truncated store must not lower the position.
+            // A log can become shorter, so a heartbeat may lower a position that was reported earlier. Accept that only
+            // from a voting node, because the store of any other node may have lost entries.
             let may_end = heartbeat.votes && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {

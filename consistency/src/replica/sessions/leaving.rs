@@ -3,10 +3,10 @@
 //! The reply to a forwarded write is lost if the link between the two nodes closes first. The write cannot be sent elsewhere then,
 //! because it may have been applied. Planned changes avoid this as follows:
 //!
-//! * The end of a move closes the links of the nodes that leave. From stage moved on, no new write is forwarded to or from such a node,
-//!   and no node completes the stage while it waits for the reply to an earlier one.
-//! * A rollback removes the joining nodes without waiting for any node. Their links stay open for a short time, in which the other
-//!   nodes finish the writes that they have received, and reject later ones as not applied.
+//! * The end of a rebalancing closes the links of the nodes that leave. From the stage `moved` on, no new write is
+//!   forwarded to or from such a node. No node completes that stage while it waits for the reply to an earlier write.
+//! * A rollback removes the joining nodes without waiting for any node. Their links stay open for a short time. During
+//!   that time, the other nodes finish the writes that they have received, and reject later writes as not applied.
 //! * A node that shuts down rejects forwarded requests as not applied. The forwarding node serves the request again, and forwards
 //!   nothing to that node until it has restarted.
 
@@ -40,7 +40,7 @@ impl Replica {
         self.stage() == Some(Stage::Moved) && !self.topology.has(node)
     }
 
-    /// Whether ending the move now would lose the reply to a write. Each write delays the move until its deadline at most.
+    /// Whether ending the rebalancing now would lose the reply to a write. A write can delay the rebalancing only until its deadline.
     pub(crate) fn stage_needs_replies(&self, now: Duration) -> bool {
         self.stage() == Some(Stage::Moved)
             && !self.rules.broken(Mutant::MoveDropsReplies)
@@ -85,8 +85,8 @@ impl Replica {
         }
     }
 
-    /// A move has begun or ended, and has removed these peers. Keeps them if the move was rolled back. A node that was removed by force
-    /// is never kept, because the writes that it acknowledges are lost.
+    /// Called when a configuration change has removed these peers. Keeps them if a rebalancing was rolled back, so that
+    /// forwarded requests can finish. A force-removed node is never kept, because the writes that it acknowledges are lost.
     pub(crate) fn keep_rolled_back_peers(
         &mut self,
         before: &Moves,
@@ -112,7 +112,8 @@ impl Replica {
         if !self.sessions.rolled_back_peers.contains_key(&from) {
             return false;
         }
-        // Under a later version, the number may belong to another node, and a reply may depend on a later move.
+        // Ignore a message from a later configuration version. The sender's node number may have been reused, and a
+        // reply may depend on a later rebalancing.
         let is_valid = envelope.cluster == self.topology.cluster
             && envelope.configuration <= self.version()
             && !self.is_evicted(from);
@@ -123,7 +124,8 @@ impl Replica {
             return false;
         };
         match &envelope.message {
-            // A repeated message, or a message to an earlier startup of this node, may have been applied.
+            // Reject only a new request. A duplicate, or a request that was sent to an earlier run of this node, may
+            // already have been applied.
             Message::Forward { id, start, .. } => {
                 if *start == self.me.start
                     && peer.first_forward(*id, self.batches.caps.served_forwards)

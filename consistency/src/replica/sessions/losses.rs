@@ -1,10 +1,10 @@
 //! Reports lost writes to each session that may have seen one, exactly once.
 //!
-//! A session may have seen a write of a [`Gap`] in two cases:
+//! A [`Gap`] is a time range in which a region may have lost writes. A session may have seen such a write in two cases:
 //!
-//! * Its token's value for the region is inside the gap.
-//! * That value is past the start of the gap, and the token's loss mark is before the end of the gap. The session has then moved on
-//!   through a node that did not know the gap yet, or through a merge with a newer token.
+//! * Its token's timestamp for the region is inside the gap.
+//! * That timestamp is past the start of the gap, and the token's loss mark is before the end of the gap. The token then
+//!   passed the gap unchecked, either at a node that did not know of the gap yet, or in a merge with a newer token.
 //!
 //! Only the node that receives a client's request sees the loss mark. It checks the mark again when it replies, because it may have
 //! learned of a gap in the meantime. That also covers forwarded requests: a node does not process a peer's reply before it has that
@@ -58,8 +58,8 @@ impl Replica {
         beyond.map(session_lost)
     }
 
-    /// Sets the loss mark of a reply to a client. A read fails instead if its session has an unreported loss. A write may have been
-    /// applied, so it keeps its outcome and the old mark, and the session's next request fails. Returns whether a read failed.
+    /// Sets the loss mark of a reply to a client. A read fails instead if its session has an unreported loss. A write keeps its outcome,
+    /// because it may have been applied. Its reply has the old mark, so the session's next request fails. Returns whether a read failed.
     pub(crate) fn mark_losses(&self, job: &Job, result: &mut Result<Reply, Refusal>) -> bool {
         if !self.writes_format_4() && job.loss_mark.is_none() {
             return false;
@@ -86,7 +86,8 @@ impl Replica {
         !is_reported && is_session_lost(result)
     }
 
-    /// Moves a reply's context past the gaps, unless the session itself may have seen a lost write. A row can depend on such a write.
+    /// Advances a reply's session token past the gaps, because the returned row can depend on a lost write. Does
+    /// nothing if the request's own token is inside a gap, because that loss must be reported.
     pub(crate) fn forget_lost_causes(
         &self,
         request: &Request,

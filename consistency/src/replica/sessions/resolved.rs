@@ -24,7 +24,7 @@ use crate::replica::step::Turn;
 /// A log, and the sequence number and timestamp of its last applied entry.
 type LogEnd = (ShardId, Origin, (Seq, Hlc));
 
-/// When a change stream delivers a change.
+/// The point at which a change stream delivers a change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ChangeLevel {
     /// When the change is visible in this region.
@@ -56,14 +56,14 @@ pub struct Resolved {
     without_quorum: Vec<ShardId>,
     /// The timestamp of each region's newest applied entry.
     applied: Context,
-    /// The last applied entry of each log that has one, ordered by shard. The store has the same positions, but a scan of those
-    /// records passes all of their overwritten versions.
+    /// The last applied entry of each log that has one, ordered by shard. The store has the same positions, but
+    /// scanning them there is slow, because the scan must skip all overwritten versions of those records.
     pub(crate) log_ends: Arc<[LogEnd]>,
     /// The regions that may write. All writes of the other regions are applied here.
     pub(crate) writers: BTreeSet<RegionId>,
     /// The time ranges in which regions lost writes with a disk.
     pub(crate) gaps: Vec<(RegionId, Gap)>,
-    /// The gaps of the other nodes. Such a node may have written to these shards before rebalancing.
+    /// The gaps of nodes that hold none of these shards now, but may have written to them before rebalancing.
     pub(crate) former_gaps: Vec<(RegionId, Gap)>,
     /// For each region, the last stage in which one of its nodes was removed by force.
     pub(crate) given_up: BTreeMap<RegionId, u64>,
@@ -200,8 +200,8 @@ impl Replica {
             topology: self.topology.clone(),
             rules: self.rules,
         };
-        // Stay within the clock's reserved bound, because a restart may reissue later timestamps. A new writer has already adopted
-        // this clock.
+        // Stay within the clock's stored upper bound, because a restart may reissue later timestamps. A new writer
+        // cannot write below this time, because it has already adopted this node's clock.
         let mut latest = self.clock.within_reserve();
         if self.rules.broken(Mutant::ResolvedBeyondReserve) {
             latest = self.clock.moment(now);
@@ -260,8 +260,8 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// Whether change streams need a peer's heartbeats. If the peer is the only node of its region, its entries resolve themselves
-    /// as they arrive. Otherwise, an idle peer holds back the entries of the region's other nodes.
+    /// Whether change streams need a peer's heartbeats. If the peer is the only node of its region, each of its entries advances the
+    /// resolved timestamp. Otherwise, an idle peer holds back the entries of the region's other nodes until it sends a heartbeat.
     pub(super) fn listens_to(&self, node: NodeId) -> bool {
         let region = || self.topology.regions.get(&self.topology.region_of(node)?);
         self.sessions.listens && region().is_some_and(|it| it.len() > 1)

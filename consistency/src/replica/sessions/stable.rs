@@ -4,8 +4,8 @@
 //! the time up to which its sender has applied all writes, as one value for all of its shards. The stable timestamp is
 //! the minimum of the replicas' reports and this node's resolved timestamps.
 //!
-//! An evicted region holds the stable timestamp back only until its nodes are *settled*
-//! (`membership/rejoin/stores/settled.rs`).
+//! An evicted region holds the stable timestamp back only until its nodes are *settled*, which means that all replicas
+//! have the same entries from them (`membership/rejoin/stores/settled.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Replica {
         theirs.chain(own).min()
     }
 
-    /// Whether the stable timestamp waits for a peer. It waits for an evicted writer unless that writer is among the `settled`.
+    /// Whether the stable timestamp waits for a peer. It waits for an evicted writer unless `settled` contains that writer.
     fn delays_stable(&self, node: NodeId, peer: &Peer, settled: &BTreeSet<NodeId>) -> bool {
         let writes = |shard: ShardId| {
             let held = self.shards.get(&shard);

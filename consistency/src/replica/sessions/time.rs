@@ -42,10 +42,11 @@ type Offset = i64;
 /// The largest difference between two clocks at which neither counts as wrong.
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
 
-/// Within this time, a running node takes a step and hears from every reachable peer.
+/// The longest time in which a running node is expected to take a step and to hear from every reachable peer.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 
-/// The rounding error of two nodes that count in whole milliseconds. A time that they pass back and forth must not advance by it.
+/// The rounding error between two nodes that count in whole milliseconds. It is subtracted from a peer's agreed time,
+/// so that passing the time back and forth does not advance it.
 const ROUNDED: Offset = 2;
 
 /// The bounds of a peer's clock, derived from its heartbeats.
@@ -83,7 +84,7 @@ struct MajorityClocks {
     most: Offset,
 }
 
-/// A time that was reached at some moment, and that advances from there a little more slowly than a clock.
+/// A time that was observed at the monotonic time `at`. From then on, it advances a little more slowly than a clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ReachedTime {
     offset: Offset,
@@ -182,7 +183,8 @@ impl Time {
         self.regions = topology.regions.values().cloned().collect();
     }
 
-    /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this completes the first majority.
+    /// Records the times in a peer's heartbeat, which was sent at most `trip` ago. Returns whether this node now knows
+    /// the clocks of a majority for the first time.
     pub(crate) fn record_peer_time(
         &mut self,
         peer: NodeId,
@@ -215,8 +217,8 @@ impl Time {
         std::mem::replace(&mut self.others, others).is_none() && others.is_some()
     }
 
-    /// Reads this node's clocks. A long time without a step may not have passed at all, for example when a machine resumes with a
-    /// wrong clock. Such a time does not advance the agreed time, because all other nodes would adopt the result.
+    /// Reads this node's clocks. A long interval without a step may be a jump of the monotonic clock, for example when a machine
+    /// resumes with a wrong clock. Such an interval does not advance the agreed time, because all other nodes would adopt the result.
     fn read_clocks(&mut self, now: Now) {
         self.shown = offset(now);
         let last = std::mem::replace(&mut self.checked_at, now.monotonic);
@@ -227,8 +229,9 @@ impl Time {
 
     /// Advances the agreed time to the time that a majority now shows, or to the peer's agreed time if that is later.
     fn agree(&mut self, peer: NodeId, of_peer: Offset, now: Duration) {
-        // A clock without a recent heartbeat may have been set since. It supports the agreed time only as far as two clocks that do
-        // not share a region's time source confirm: this node's monotonic clock and the peer's clock.
+        // The clock of a node without a recent heartbeat may have been changed since. Count its old reading only up to
+        // a time that both this node's monotonic clock and the peer's clock confirm. The peer's clock counts only if it
+        // does not share this region's time source.
         let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
         let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
         let borne_out = match self.readings.get(&peer).filter(|_| is_far) {
@@ -289,7 +292,7 @@ impl Time {
             gone = own;
         }
         if self.is_unsure(now) {
-            // The hybrid clock waits meanwhile, so `reached` does not advance.
+            // The hybrid clock stands still while the time is uncertain, so `reached` does not advance.
         } else if self.is_leap(gone, now) {
             gone = self.reached.slowed(now).max(agreed);
         } else if own == self.shown || gone < own {
@@ -303,7 +306,8 @@ impl Time {
         (at(now, gone), at(now, self.present))
     }
 
-    /// Whether a time is far ahead of both the times that this node has used and the agreed time, although a majority could confirm it.
+    /// Whether a time is an unconfirmed jump: it is far ahead of the agreed time, and of every time that this node has
+    /// used. Always false if this node has stopped waiting for its first majority, because it then has only its own clock.
     fn is_leap(&self, time: Offset, now: Duration) -> bool {
         let is_alone = !self.has_seen_majority && now >= self.opened + CONTACT_INTERVAL;
         let is_far = time > self.reached.offset.max(self.agreed.slowed(now)) + APART_MAX;
@@ -337,8 +341,9 @@ impl Time {
         self.opened + self.patience
     }
 
-    /// The minimum by which this node's wall clock is ahead of a majority, in milliseconds. Negative if it is behind. `None` if
-    /// there is no majority without this node, unless the node is using a time other than its own clock.
+    /// A lower bound for how far this node's wall clock is ahead of a majority, in milliseconds. Negative if the clock
+    /// is behind. If the other nodes do not form a known majority, returns the difference from the time that this node
+    /// uses, or `None` if that difference is small.
     pub(crate) fn off_ms(&self) -> Option<i64> {
         let Some(MajorityClocks { least, most, .. }) = self.others else {
             let off = self.shown - self.present;

@@ -4,8 +4,8 @@
 //! those logs end. It stops vouching when it promises the writer a new term.
 //!
 //! The writer cannot append again without promises from a majority of its region, and its clock is then above the
-//! clocks of that majority. Any two majorities overlap. A receiver that has the sealed logs to their ends therefore has
-//! all of the writer's entries up to the time until which a majority has vouched.
+//! clocks of that majority. Any two majorities overlap. Suppose that a majority has vouched for the writer until time
+//! T. A receiver that has applied the sealed logs to their ends then has all of the writer's entries up to T.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 
 impl Replica {
-    /// Replaces the sender's vouching in each shard that the heartbeat lists, or in all shards if the heartbeat builds on no
-    /// earlier one. A sender that is not voting may have forgotten a promise, so it cannot vouch. It sends its full list when it
-    /// votes again.
+    /// Records the writers for which a heartbeat's sender vouches. This replaces the sender's earlier vouching in each
+    /// listed shard, or in all shards if the heartbeat starts a full list. A sender that is not voting cannot vouch,
+    /// because it may have forgotten a promise. It sends its full list when it votes again.
     pub(super) fn record_vouching(&mut self, from: NodeId, heartbeat: &Heartbeat) {
         let shared = self.peers.get(&from).filter(|_| heartbeat.since == 0);
         let all = shared.into_iter().flat_map(|it| &it.shared);
@@ -104,7 +104,8 @@ impl Replica {
         self.vouched(shard, writer, Hlc(u64::MAX), |it| Some(it.hlc))
     }
 
-    /// The latest local time at which this node is known, through vouching, to have had all of the writer's entries.
+    /// The latest local monotonic time at which this node had all of a writer's entries, according to the replicas that
+    /// vouch for the writer.
     pub(crate) fn vouched_fresh_at(
         &self,
         now: Duration,
@@ -153,7 +154,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Identifies the current set of shards. In a later set, other replicas may have to vouch for a writer.
+    /// Identifies the current set of shards. Stored vouching is valid only for the same set, because other shards may
+    /// need the vouching of other replicas.
     fn shards_held(&self) -> (u64, u64) {
         (self.moves().since, self.topology.keyspaces.len() as u64)
     }
@@ -162,7 +164,7 @@ impl Replica {
 /// The closed timestamps that were vouched for in all shards.
 #[derive(Debug, Default)]
 pub(super) struct VouchedTimestamps {
-    /// Identifies those shards by the rebalancing stage and the number of keyspaces.
+    /// The rebalancing stage and the number of keyspaces, which identify the set of shards that the timestamps cover.
     of: (u64, u64),
     writers: BTreeMap<NodeId, Hlc>,
 }

@@ -12,14 +12,14 @@ use crate::key::{RegionId, ShardId};
 
 use crate::replica::pending::JobId;
 
-/// A kind of condition. A replica that serves one request of a queue serves all of them.
+/// The kind of condition that the requests of one queue wait for. A replica can serve either all requests of a queue or none of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Queue {
     /// Requests that are checked at the next opportunity, because they are new or were just forwarded.
     Unchecked,
     /// Eventual reads with a staleness bound.
     Freshness,
-    /// Requests that need the writes of a region. A read-only replica serves only the local reads.
+    /// Requests that need the writes of a region. Session reads have their own queue, because a read-only replica serves only those.
     Writes {
         region: RegionId,
         is_local_read: bool,
@@ -100,7 +100,7 @@ impl Waiters {
         waiters.queues.insert((awaited, id));
     }
 
-    /// Returns whether the request was waiting.
+    /// Removes a request, and returns whether it was waiting.
     pub(super) fn remove(&mut self, shard: ShardId, id: JobId) -> bool {
         let Some(waiters) = self.0.get_mut(&shard) else {
             return false;

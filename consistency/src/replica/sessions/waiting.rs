@@ -187,9 +187,12 @@ impl Replica {
         }
     }
 
-    /// Whether the rebalancing stage in a client's token lets its job proceed. If the stage is later than this node's, there may be
-    /// unknown writers, so the job waits. If it precedes the forced removal of a node, the session may have seen lost writes, so
-    /// the job fails once with `SessionLost`.
+    /// Checks the rebalancing stage in a client's token, and returns whether the job may proceed.
+    ///
+    /// - If the token's stage is later than this node's stage, the job waits, because the shard may have writers that
+    ///   this node does not know.
+    /// - If the token's stage precedes the forced removal of a node, the job fails once with `SessionLost`, because the
+    ///   session may have seen lost writes.
     pub(crate) fn admits_stage(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
         let Some(job) = self
             .jobs
@@ -341,7 +344,7 @@ impl Replica {
 
     /// Whether a peer can report the outcome of a write that it has received. A peer that is shutting down still can.
     fn answers_retries(&self, now: Duration, node: NodeId) -> bool {
-        // Until the peer's first heartbeat, it is unknown which of its startups would serve the request.
+        // A forwarded request names the peer's current run, which is unknown until the peer's first heartbeat.
         let peer = self.peers.get(&node).filter(|it| it.last_ping.is_some());
         peer.is_some_and(|it| it.reachable(now) && !it.lost)
     }
@@ -351,7 +354,8 @@ impl Replica {
         let now = turn.now.monotonic;
         let mut last_blocked = None;
         while let Some((queued, id)) = self.sessions.waiting.first(shard, last_blocked) {
-            // A forwarded write may already have been applied. For a read, the first answer wins.
+            // Do not serve a forwarded write here, because the other node may have applied it. A forwarded read can be
+            // served on both nodes, and the first reply wins.
             let is_forwarded = self.sessions.forwarded.contains_key(&id);
             let job = self.jobs.get(&id);
             let Some(job) = job.filter(|it| !is_forwarded || it.request.command.is_read()) else {
@@ -506,9 +510,9 @@ impl Replica {
         self.send(turn, to, Message::Forward { id, start, request });
     }
 
-    /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here, or go to
-    /// another node. A forwarded write may have been applied there, so its outcome is unknown. A retry gets the same answer as if
-    /// it had just arrived.
+    /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here,
+    /// or go to another node. A forwarded write may have been applied there, so its outcome is unknown. A forwarded
+    /// retry fails immediately, as it would if it arrived now.
     pub(crate) fn resume_forwarded_reads(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));
@@ -546,7 +550,7 @@ impl Replica {
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
-        // A cancelled request frees its place at the forwarding node but continues here, so that node's limit is not enough.
+        // The forwarding node's limit on requests is not enough. A cancelled request no longer counts there, but continues to run here.
         let is_full = self.jobs.len() >= self.batches.caps.open_requests;
         let refusal = self
             .shutdown_refusal(&request)

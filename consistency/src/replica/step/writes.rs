@@ -45,7 +45,7 @@ impl Writes {
         }
     }
 
-    /// The keys from `from` to before `to`, with their values. `from` must be less than `to`.
+    /// The keys in the range `from..to`, with their values. `from` must be less than `to`.
     pub(super) fn range<'a>(
         &'a self,
         family: Family,

@@ -116,7 +116,8 @@ impl Replica {
                     None => self.on_write_back_accepted(turn, from, vote.round, ballot),
                 }
             }
-            // A duplicate request is rejected with its own ballot. The original request was already answered.
+            // An acceptor rejects a duplicate request because it has already promised that same ballot. Ignore the
+            // rejection, because the original request was answered.
             Message::Nack {
                 ballot, promised, ..
             } if ballot == promised => {}
@@ -182,7 +183,8 @@ impl Replica {
     /// Restarts all strong operations after the roles of replicas have changed. Discards all reserved ballots and owners.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
-        // A region may have dropped a batch only because it came from the previous stage, so it can be tried again.
+        // Allow delegation to every region again. A region may have dropped a batch only because the batch came from
+        // the previous rebalancing stage.
         let coordinators = self.strong.coordinators.values_mut();
         for group in coordinators.filter_map(|it| it.group.as_mut()) {
             group.delegates.clear();
@@ -225,7 +227,8 @@ impl Replica {
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted = self.load_accepted(turn, row)?;
-        // An acceptor accepts a ballot equal to its promise. To reject the watermark itself, an absent slot promises the following ballot.
+        // An acceptor accepts a ballot that equals its promise. The watermark itself must be rejected, so an absent
+        // slot counts as having promised the ballot that follows the watermark.
         let absent = promised.is_none() && accepted.is_none();
         let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
         let watermark = watermark.filter(|it| *it > Ballot::ZERO);
@@ -422,8 +425,8 @@ pub(crate) fn promise_of(slot: Slot, record: Option<Record>) -> Promise {
     }
 }
 
-/// The eventual state of a row, unless a value that is known to be chosen contains it. A value that is merely accepted is
-/// not enough, because it may never be chosen, and the state would then go unreported.
+/// The row's state in the eventual view, which a response must report. Returns `None` if the slot's value is known to be
+/// chosen and already contains that state. A value that is merely accepted is not enough, because it may never be chosen.
 pub(crate) fn unreported(record: Option<Record>, slot: &Slot) -> Option<Eventual> {
     let contained = |record: &Record| {
         let value = slot.value.as_ref();

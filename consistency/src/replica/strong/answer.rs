@@ -103,8 +103,9 @@ impl Replica {
         let logs = self.shards.get(&row.shard()).is_none_or(writes)
             || self.rules.broken(Mutant::LogsBeforeServing);
         let Some(state) = value.state.clone().filter(|_| logs) else {
-            // A row that was never written needs no entry. A replica that does not serve yet has no clients, and leaves the entry to the
-            // voters. If the rebalancing were rolled back, no session would wait for an entry in that replica's log.
+            // A row that was never written needs no entry. A new replica that does not serve the shard yet also logs
+            // nothing, and leaves the entry to the voters. It has no clients, and if the rebalancing were rolled back,
+            // no session would wait for an entry in its log.
             for (id, result) in results {
                 self.finish(turn, id, result);
             }

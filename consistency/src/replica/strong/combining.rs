@@ -13,7 +13,7 @@
 //! A rejected coordinator yields to the owner unless it is much nearer to its quorum than the owner is. A coordinator
 //! that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and then by node
 //! ID. It returns those batches, and their coordinators forward them to the new owner. When two owners compete, one of
-//! them therefore yields, and returned batches move only toward the first in rank.
+//! them therefore yields, and returned batches move only toward the highest-ranked owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -370,7 +370,7 @@ impl Replica {
         }
         // The outcome relies on the votes that this node received, even though other nodes log it.
         self.store_all_seen(turn);
-        // A node that forwards its own batches is not the owner.
+        // This node is the row's owner only if it does not forward its own batches to another node.
         let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();
         let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {

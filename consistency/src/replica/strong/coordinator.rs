@@ -251,7 +251,8 @@ impl Replica {
         self.next_group(turn, row);
     }
 
-    /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is running, which a resumed request may have started.
+    /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is already running, for example
+    /// because a resumed request has started it.
     pub(crate) fn next_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
         let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
@@ -301,7 +302,8 @@ impl Replica {
         round
     }
 
-    /// Ignores further responses of a round, and removes its timeout at `at`, which would wake the node for nothing.
+    /// Ends a round, so that further responses are ignored. Also removes the round's timer, which is due at `at` and
+    /// would wake the node needlessly.
     pub(crate) fn end_attempt(&mut self, row: &Row, round: u64, at: Duration) {
         self.strong.proposals.remove(&round);
         self.timers
@@ -386,7 +388,7 @@ impl Replica {
         };
         let opening = ProposalStart {
             ballot,
-            // Reserve the directly following ballot, so that it does not block any proposer that has started since.
+            // Reserve the ballot directly after this ballot. A higher ballot could block a proposer that has started in the meantime.
             next: ballot.following(),
             path: Path::Prepared,
         };
@@ -616,8 +618,8 @@ impl Replica {
         }
     }
 
-    /// Handles a rejection by a higher ballot. Forwards the batch to that ballot's proposer, or retries with a new ballot,
-    /// usually after a backoff.
+    /// Handles the rejection of a proposal by an acceptor that has promised a higher ballot. Forwards the batch to that
+    /// ballot's proposer, or retries with a new ballot, usually after a backoff.
     pub(crate) fn on_proposal_refused(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
         turn.note(Note::Nacked);
         // Ballots are clock values, so this puts the next ballot above the competing one.

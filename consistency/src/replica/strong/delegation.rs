@@ -62,8 +62,8 @@ impl Replica {
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
         let route = |region: &RegionId| {
             let mut far = self.nearest(now, voters, *region);
-            // The last node executes the batch. It must not be a new replica, which may lack the watermark above which a
-            // collected row restarts.
+            // The last node executes the batch, so it must not be a new replica. A row whose tombstone was collected
+            // must restart above the shard's watermark, which a new replica may not have yet.
             let is_old = |node: &NodeId| held.placement.servers().contains(*node);
             let blind = self.rules.broken(Mutant::LearnerExecutes);
             far.sort_by_key(|node| is_old(node) != blind);
@@ -137,7 +137,8 @@ impl Replica {
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
-            // A reserved ballot is faster than a route through several replicas, but not faster than a route through one.
+            // Reserve a ballot only if the route has several replicas. Delegation through a single replica is already
+            // as fast as a reserved ballot.
             next: (route.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),
@@ -201,7 +202,7 @@ impl Replica {
     pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, group: Delegate) {
         let short = |batch: &Batch| batch.operations.len() <= GROUP_OPERATIONS_MAX;
         if group.errands.len() > HANDED_MAX + 1 || !group.errands.iter().all(short) {
-            // A correct coordinator never sends this many.
+            // A correct coordinator never sends this many batches or operations.
             return;
         }
         let votes = self.peers.get(&from).is_some_and(|peer| peer.votes);
@@ -235,7 +236,8 @@ impl Replica {
             Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
             Ok(Taken::Promised(promises)) => {
                 self.store_promise(turn, &group.vote.row, group.ballot);
-                // This record reveals an old copy of the previous node's store. It is durable before this node's acceptance leaves.
+                // Store the previous node's progress, so that this node can detect it if that node restarts with an old
+                // copy of its store. The record is durable before this node sends its acceptance.
                 self.store_seen_of(turn, from);
                 self.send_along_route(turn, Delegate { promises, ..group });
             }
@@ -253,8 +255,8 @@ impl Replica {
         }
     }
 
-    /// Sends a batch to the next replica on its route. Drops the batch if the route ends before a quorum, which no correct
-    /// coordinator plans.
+    /// Sends a batch to the next replica on its route. Drops the batch if the route ends before it reaches a quorum,
+    /// which cannot happen with a correct coordinator.
     fn send_along_route(&mut self, turn: &mut Turn<'_>, mut group: Delegate) {
         if !group.ahead.is_empty() {
             let next = group.ahead.remove(0);

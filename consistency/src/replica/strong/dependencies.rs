@@ -122,7 +122,7 @@ impl Dependencies {
         self.records[bucket(family, row.as_bytes())]
     }
 
-    /// The write of the oldest known clock bound above `clock`.
+    /// The store sequence at which the oldest known clock bound above `clock` was written.
     fn bound_above(&self, clock: Hlc) -> Option<u64> {
         let above = self.clock.iter().find(|it| clock < it.bound);
         above.map(|it| it.sequence)

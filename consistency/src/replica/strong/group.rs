@@ -55,7 +55,7 @@ pub(crate) struct Group {
     pub(crate) delegates: Vec<RegionId>,
     /// The owners to which the batch has been forwarded, with one element per request.
     pub(crate) combiners: Vec<NodeId>,
-    /// Whether a higher ballot has rejected the batch. It is then no longer delegated.
+    /// Whether the batch was rejected because of a higher ballot, or timed out at the owner. It is then no longer delegated.
     pub(crate) refused: bool,
     pub(crate) round: u64,
     /// When the current round times out.
@@ -95,8 +95,9 @@ impl Coordinator {
         !(self.queue.is_empty() && self.handed.is_empty() && self.back.is_empty())
     }
 
-    /// Whether the next batch may start. A batch that would be forwarded waits if too many are at the owner, or if the last one has just
-    /// left. A batch also waits if it could push the oldest batch in progress out of the value's list of recent batches.
+    /// Whether the next batch may start. A batch that would be forwarded waits if the owner has too many of this node's
+    /// batches, or if the previous batch was sent very recently. Any new batch waits if it could push the oldest batch
+    /// in progress out of the value's list of recent batches, which is used for deduplication.
     pub(crate) fn is_free(&self, now: Duration) -> bool {
         if self.group.is_some() {
             return false;
@@ -118,7 +119,7 @@ impl Coordinator {
         groups.map(|group| group.number).min()
     }
 
-    /// Whether work for the row is waiting from a coordinator other than `node`, including this one.
+    /// Whether any coordinator other than `node` has work waiting for the row. Local requests count too.
     pub(crate) fn has_work_except_from(&self, node: NodeId) -> bool {
         !self.queue.is_empty() || self.handed.iter().any(|handed| handed.from != node)
     }

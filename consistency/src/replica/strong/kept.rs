@@ -26,7 +26,7 @@ use crate::replica::strong::StrongState;
 use crate::replica::strong::group::{Group, GroupPhase};
 use crate::replica::{Replica, Timer};
 
-/// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old one.
+/// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old generation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeptBallots {
     young: BTreeMap<Row, (Kept, Duration)>,
@@ -60,8 +60,8 @@ impl KeptBallots {
 }
 
 impl StrongState {
-    /// Drops all reserved ballots, because a peer has restarted. Its restart promise is above them, and a rejection would take longer
-    /// than a new ballot.
+    /// Drops all reserved ballots, because a peer has restarted. The peer's restart promise is above them, so it would
+    /// reject them. Preparing a new ballot at once is faster.
     pub(crate) fn forget_reserved_ballots(&mut self) {
         self.kept = KeptBallots::default();
     }
@@ -138,7 +138,7 @@ impl Replica {
         }
         let (slot, record) = self.load_row(turn, row).ok()?;
         if record.is_some_and(|record| record.chosen > slot.accepted) {
-            // Another proposer has had a newer value chosen without this acceptor.
+            // A quorum without this acceptor has chosen a newer value from another proposer.
             return None;
         }
         // This path skips the prepare phase, so it does not learn the clocks of other nodes. One of them may be ahead, and

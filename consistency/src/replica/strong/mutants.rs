@@ -33,7 +33,7 @@ pub(super) struct ProposalMutation {
     second: Option<(Arc<StrongValue>, JobId, Outcome)>,
 }
 
-/// The coordinator.
+/// The mutations of the coordinator.
 impl Replica {
     /// Rejects a compare-and-set if it would fail against the local slot.
     pub(super) fn cas_false_from_cache(
@@ -196,7 +196,7 @@ impl Replica {
     }
 }
 
-/// The acceptor.
+/// The mutations of the acceptor.
 impl Replica {
     /// Records a promise without writing it, so that a restart loses it.
     pub(super) fn promise_in_memory(&mut self, row: &Row, ballot: Ballot) {

@@ -33,8 +33,8 @@ use crate::replica::{Replica, Timer};
 pub(crate) struct StrongRead {
     job: JobId,
     row: Row,
-    /// The start time of the round. A value that has expired by then reads as absent. Every request carries this timestamp,
-    /// so no later read at a responding acceptor can use an earlier time.
+    /// The start time of the round. A value that has expired by then reads as absent. Every request carries this
+    /// timestamp and advances the acceptor's clock, so a later read through that acceptor cannot use an earlier time.
     moment: Hlc,
     /// This node's accepted value at the start of the round. Acceptors omit that value from their responses.
     had: (Ballot, Option<Arc<StrongValue>>),
@@ -276,16 +276,16 @@ impl Replica {
         }
     }
 
-    /// Whether a value expired between the start of the round and the latest timestamp in the responses. The read must then
-    /// restart. It cannot return the value, because another client may have seen it as expired. It cannot report the value
-    /// as absent either, because the next read might use an earlier time until a quorum has seen the later one.
+    /// Whether a value expired between the start of the round and the latest timestamp in the responses. The read must then restart.
+    /// It cannot return the value, because another client may have seen it as expired. It cannot report the value as absent either:
+    /// until a quorum has seen the later timestamp, another read could use an earlier time and still return the value.
     fn expired_during_read(&self, now: Now, asked: Hlc, value: &StrongValue) -> bool {
         // The local clock already includes the timestamps of all responses.
         let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(asked);
         ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
     }
 
-    /// Answers a read with a chosen value; `record` is the row of the eventual view.
+    /// Answers a read with a chosen value. `record` is the row in the local eventual view.
     fn answer_read(
         &mut self,
         turn: &mut Turn<'_>,

@@ -138,7 +138,7 @@ impl Replica {
         // Each replica waits for a different time, so that usually only one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);
         let patience = Duration::from_millis(RECOVERY_AFTER_MS + turn_of);
-        // Skip rows without a reachable quorum, so that they do not use up the batch.
+        // Skip rows without a reachable quorum, so that they do not count against this step's limit on rows.
         let mut reachable: BTreeMap<ShardId, bool> = BTreeMap::new();
         let mut may_recover = |shard: ShardId| {
             let reached = || self.serves(shard) && self.quorum_reachable(now, shard);

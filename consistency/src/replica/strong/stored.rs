@@ -1,7 +1,8 @@
 //! Reads, writes and deletes accepted values together with the pages of their request IDs ([`crate::register::paged`]).
 //!
-//! The tables of recently used rows stay in memory, so a write to a hot row reads only the head. A cached table is used only if it has
-//! the digest that the head names. The cache therefore needs no invalidation when slots are deleted.
+//! An accepted value is stored as a *head* record, plus pages that hold its table of request IDs. The tables of
+//! recently used rows stay in memory, so a write to a hot row reads only the head. A cached table is used only if it
+//! has the digest that the head names. The cache therefore needs no invalidation when slots are deleted.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,7 +88,7 @@ impl Replica {
         Ok(table)
     }
 
-    /// Stores an accepted value. Of the pages, it writes only those that have changed.
+    /// Stores an accepted value. Writes only the pages of request IDs that have changed.
     pub(crate) fn write_accepted(
         &self,
         turn: &mut Turn<'_>,

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-/// The keys that fit into one bucket, which then fills a cache line.
+/// The number of keys in one bucket, chosen so that a bucket fills one cache line.
 const BUCKET_KEYS: usize = 10;
 
 /// The table doubles its buckets when they hold more than this many keys on average.

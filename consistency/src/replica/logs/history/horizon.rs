@@ -37,7 +37,7 @@ struct Horizon {
 pub(super) struct Horizons {
     current: Horizon,
     stored: Horizon,
-    /// The time of this startup, if the store was empty then and has not yet been found to replace a lost store.
+    /// The time of this startup, if the store was empty at that time. Cleared when the node learns that it has lost an earlier store.
     empty_at: Option<Hlc>,
 }
 

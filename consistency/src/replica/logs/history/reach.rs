@@ -43,8 +43,8 @@ impl Replica {
         Duration::from_millis(now.wall_ms.saturating_sub(since.ms())).min(self.retention.history)
     }
 
-    /// The time after which no log lacks an entry. The cost grows only with the number of shards that are being copied to this node, and
-    /// the maintenance timer caches the result.
+    /// The time after which the change history of every log is complete. The cost grows only with the number of shards
+    /// that are being copied to this node, and the maintenance timer caches the result.
     pub(super) fn history_complete_since(&self) -> Hlc {
         // No stream reads the system keyspace, or a shard that is still being copied.
         let is_read = |shard: ShardId| {

@@ -161,7 +161,8 @@ impl Replica {
         }
     }
 
-    /// Rebuilds a row from a peer's copy and the entries that only this replica has applied. `None` if the logs are insufficient for that.
+    /// Rebuilds a row from a peer's copy and the entries that only this replica has applied. Returns `None` if the
+    /// local logs lack the necessary entries.
     fn rebuilt(
         &self,
         turn: &Turn<'_>,
@@ -171,7 +172,8 @@ impl Replica {
         their_retired: Hlc,
     ) -> Option<Option<Record>> {
         let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
-        // A shard transfer in progress has brought more than the local logs contain, and will not revisit this row.
+        // The peer's row must be at least as new as a shard transfer in progress. The local logs lack the writes that
+        // the transfer has delivered, and the transfer will not send this row again.
         let mut copied = held.copy.iter().flat_map(|it| &it.ends);
         if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq))
             && !self.rules.broken(Mutant::HealedBehindCopy)
@@ -185,8 +187,8 @@ impl Replica {
             false => Some(Record::from_record(theirs).ok()?),
         };
         if let Some(record) = &mut record {
-            // The damaged record may have been retired before the peer's. It must stay retired, or it would win over a new write to the
-            // row.
+            // This replica may have retired the tombstone before the peer did. The tombstone must stay retired, or it
+            // would win over a new write to the row.
             let is_old = |since| since < turn.now.oldest_kept(self.retention.deleted);
             record.retired |= their_retired < retired
                 && record.ends().is_some_and(is_old)

@@ -1,8 +1,8 @@
 //! The pace of background repair, which adapts to the amount of data.
 //!
 //! Each step reads a bounded batch of rows. The pause between two steps is chosen so that comparing all shards with all
-//! peers takes [`SWEEP_TARGET`]. The pause is at most [`SLOWEST`], so small data is compared much sooner. It is at least
-//! [`FASTEST`], so very large data takes longer instead of taking more of the disk.
+//! peers takes [`SWEEP_TARGET`]. The pause is at most [`SLOWEST`], so a small data set is compared much sooner. It is
+//! at least [`FASTEST`], so a very large data set takes longer instead of using more disk bandwidth.
 //!
 //! The core does not know the size of a shard. It counts the steps that it spends in each shard, and assumes that all
 //! shards of a keyspace are as large as the largest so far. After a restart, the pace therefore rises while the first
@@ -69,7 +69,7 @@ impl Pace {
         self.pause = (SWEEP_TARGET / total).clamp(FASTEST, SLOWEST);
     }
 
-    /// Returns the time of the next step. An operator waits for an `urgent` step.
+    /// Returns the time of the next step. An `urgent` step uses the shortest pause, because an operator is waiting.
     pub(super) fn schedule(&mut self, now: Duration, urgent: bool) -> Duration {
         let pause = match urgent {
             true => FASTEST,
@@ -84,7 +84,8 @@ impl Pace {
         self.delay = now.saturating_sub(self.due);
     }
 
-    /// How many times as long a peer may take for the same rows. A peer with less other data reads at the slowest pace.
+    /// How many times faster than the slowest pace this node reads. A peer that stores less data may read at the
+    /// slowest pace, and then needs this many times as long for the same rows.
     pub(super) fn speedup(&self) -> u32 {
         SLOWEST.as_micros().div_ceil(self.pause.as_micros()) as u32
     }
@@ -94,7 +95,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// The pace of a node that shares 64 shards of this size, and an unread keyspace, with each of two peers.
+    /// The pace of a node with two peers. It shares two keyspaces of 64 shards with each peer, and has measured only the first keyspace.
     fn pace(steps_per_shard: u64) -> Pace {
         let shard = |at: u16| ShardId {
             keyspace: KeyspaceId(at / 64),
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_of_large_data_takes_the_target_time_within_the_bounds_of_the_pace() {
+    fn repair_pause_meets_the_target_sweep_time_but_stays_within_its_limits() {
         let pause = |steps| pace(steps).schedule(Duration::ZERO, false);
         assert_eq!(pause(10), SLOWEST);
         assert_eq!(pause(27_000) * 27_000 * 128, SWEEP_TARGET);

@@ -21,13 +21,13 @@ use crate::sketch::{Item, Secret, Symbols};
 pub(super) struct ComparisonId {
     /// The other replica.
     pub(super) with: NodeId,
-    /// The leader's number for it.
+    /// The number that the leader assigned to the comparison.
     pub(super) number: u64,
     /// The key of the comparison's hash function.
     pub(super) secret: Secret,
 }
 
-/// A row in a repair message, with the sender's `retired` watermark at the time of the read, and the stored record.
+/// A row in a repair message: its key, the sender's `retired` watermark when it read the row, and the stored record.
 pub(super) type SentRow = (Row, (Hlc, Bytes));
 
 /// The hash by which a row is requested.
@@ -71,8 +71,8 @@ impl PassTask {
 
 /// One scan of the rows of some shards, for a comparison.
 ///
-/// The scan sees a concurrently written row either before or after the write. Both are fine: replication removes any difference that has no
-/// other cause.
+/// The scan sees a concurrently written row either before or after the write. Either is correct, because replication
+/// removes a difference that only a concurrent write has caused.
 #[derive(Debug)]
 pub(super) struct Pass {
     pub(super) name: ComparisonId,

@@ -107,7 +107,7 @@ fn each_node_uses_its_own_clock_without_a_majority() {
 }
 
 #[test]
-fn clocks_that_are_set_right_catch_up_with_the_time() {
+fn time_slows_down_until_clocks_that_were_set_back_catch_up() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     assert_eq!(clocks.run(60, |_| HOUR), [HOUR; 3]);
     // Correct the clocks one at a time, a minute apart.
@@ -190,7 +190,7 @@ fn a_fast_clock_affects_no_other_node_while_one_node_is_down() {
 }
 
 #[test]
-fn a_clock_that_is_behind_keeps_pace_while_one_node_is_down() {
+fn a_node_whose_clock_is_behind_uses_the_correct_time_while_another_node_is_down() {
     let mut clocks = Clocks::new(&[1, 1, 1]);
     clocks.run(5, |_| 0);
     for second in 6..600 {
@@ -205,7 +205,7 @@ fn a_clock_that_is_behind_keeps_pace_while_one_node_is_down() {
 }
 
 #[test]
-fn a_region_that_is_cut_off_slows_down_with_all_others() {
+fn an_isolated_region_stays_close_to_the_others_after_all_clocks_are_set_back() {
     let mut clocks = Clocks::new(&[2, 1, 1]);
     clocks.run(5, |_| HOUR);
     let right = |second| at(Duration::from_secs(second), WALL_MS as i64);
