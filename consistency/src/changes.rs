@@ -109,8 +109,8 @@ pub struct RowChange {
     pub hlc: Hlc,
     /// The region in which the version was written.
     pub region: Option<RegionId>,
-    /// The timestamp of the log entry, which orders the page. Expiries and existing rows have the maximum value, so
-    /// they come last.
+    /// The timestamp of the log entry. Changes in a page are sorted by it. Expiries and existing rows have the maximum value, so they
+    /// come last.
     pub logged: Hlc,
 }
 
@@ -179,8 +179,8 @@ pub struct Page {
     pub more: bool,
     /// Whether the cursor moved back, so that changes may repeat.
     pub again: bool,
-    /// Time ranges in which regions lost writes that the reader may have received. For a force-removed node, the start
-    /// of the range is unknown.
+    /// Time ranges in which regions lost writes. The reader may already have received some of those writes. For a force-removed node,
+    /// the start of the range is unknown.
     pub lost: Vec<(RegionId, Gap)>,
     /// The session context of a reader that has received this page.
     pub seen: Context,
@@ -401,14 +401,13 @@ impl ChangeReader<'_> {
         let is_removal = reported.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
         let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
         reported.current = shown.is_some() || (is_collected && is_removal);
-        // The scan will report the value of a row that it has not reached yet, but it cannot report a deletion.
-        // Deletions must still be sent, because a reader that resumes from the same cursor twice may already have rows
-        // beyond the cursor's position.
+        // The scan of existing rows will report this row's value later, but it never reports deletions. So send a deletion now: a
+        // reader that has used the same cursor twice may already have rows beyond the cursor's position.
         if !self.has_row(row) && (reported.kind == Kind::Put || !reported.current) {
             return Ok(());
         }
-        // Only a strong operation logs a version a second time. The row shows whether it had one, unless the row was collected since
-        // this version, even if it was then written again.
+        // A version appears in a second log entry only after a strong operation on its row. The row's record shows whether there was
+        // such an operation, unless the row was garbage-collected after this version was written.
         let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
             && !rules.broken(Mutant::RewrittenRowRepeats);
         let is_strong = change.chosen > Ballot::ZERO
@@ -428,8 +427,8 @@ impl ChangeReader<'_> {
             .transpose()
     }
 
-    /// Builds a current change from a state at a given moment. A register's stamp has the time and region of its write.
-    /// For other types, they come from `hlc` and `region`.
+    /// Builds the change that reports `state` as of `moment`, and marks it as current. A register takes the time and region of the
+    /// write from its stamp. Other types take them from `hlc` and `region`.
     fn version(
         &self,
         row: &Row,

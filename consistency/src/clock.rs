@@ -74,7 +74,7 @@ impl Hlc {
     "a timestamp that is {ahead_ms} ms ahead of this node's clock (the limit is {CLOCK_AHEAD_MAX_MS} ms)"
 )]
 pub struct ClockAhead {
-    /// How far ahead it is.
+    /// How far the timestamp is ahead, in milliseconds.
     pub ahead_ms: u64,
 }
 
@@ -87,7 +87,7 @@ pub struct Clock {
     reserved: Hlc,
     /// An upper bound for the present time. Remote values are checked against it.
     present: Now,
-    /// Whether to ignore the wall clock for now. It may be wrong, and this clock could not move back afterwards.
+    /// Whether to ignore the wall clock for now. A wrong wall clock would push this clock ahead, and this clock never moves back.
     waits: bool,
 }
 
@@ -111,7 +111,7 @@ impl Clock {
         self.last
     }
 
-    /// A new value above every earlier one.
+    /// Issues a new value that is above every earlier value.
     pub fn tick(&mut self, now: Now) -> Hlc {
         self.last = self.last.next();
         debug_assert!(
@@ -174,7 +174,7 @@ impl Clock {
         Ok(())
     }
 
-    /// As [`Clock::adopt`], for a program that sets no bounds.
+    /// Like [`Clock::adopt`], for callers that do not use [`Clock::set_bounds`].
     ///
     /// # Errors
     /// [`ClockAhead`] if the value is more than [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.
@@ -202,10 +202,10 @@ impl Clock {
     }
 }
 
-/// Whether a remote value is within the bound.
+/// Checks that a remote value is at most [`CLOCK_AHEAD_MAX_MS`] ahead of `now`.
 ///
 /// # Errors
-/// [`ClockAhead`] when it is not.
+/// [`ClockAhead`] if the value is further ahead.
 pub fn check_ahead(now: Now, remote: Hlc) -> Result<(), ClockAhead> {
     let ahead_ms = remote.ms().saturating_sub(now.wall_ms);
     if ahead_ms > CLOCK_AHEAD_MAX_MS {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_never_issues_a_stamp_twice() {
+    fn clock_never_issues_a_timestamp_twice_across_restarts() {
         let mut clock = Clock::resume(Hlc::ZERO);
         let mut durable = Hlc::ZERO;
         let mut newest = Hlc::ZERO;

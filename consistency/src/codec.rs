@@ -94,7 +94,7 @@ pub(crate) fn shared_copy(bytes: &[u8]) -> Bytes {
         shared.truncate(bytes.len());
         shared
     }
-    // With the count, each size is a size class of common allocators.
+    // Together with the reference count, each padded size equals a size class of common allocators.
     match bytes.len() {
         1..=24 => padded::<24>(bytes),
         25..=40 => padded::<40>(bytes),
@@ -132,7 +132,7 @@ impl Encoder {
     /// Returns the bytes without the spare capacity, because some encodings are kept for a long time.
     pub fn finish(self) -> Bytes {
         match self.out.len() <= ENCODED_TYPICALLY {
-            // Allocators take longer to shrink a small allocation than to make one.
+            // Copying a small buffer is faster than shrinking its allocation.
             true => shared_copy(&self.out),
             false => self.out.into_boxed_slice().into(),
         }
@@ -214,7 +214,7 @@ impl Decoder {
     /// Creates a decoder for a record, and checks the record's format version.
     ///
     /// # Errors
-    /// [`DecodeError::NewerFormat`] if the version is newer. Malformed if the input is empty or the version is zero.
+    /// [`DecodeError::NewerFormat`] if the version is newer. [`DecodeError::Malformed`] if the input is empty or the version is zero.
     pub fn record(input: &Bytes) -> Decoded<Decoder> {
         let mut decoder = Decoder::new(input);
         match decoder.u8("format version")? {
@@ -239,7 +239,7 @@ impl Decoder {
     /// Checks that everything was read.
     ///
     /// # Errors
-    /// Malformed when bytes are left.
+    /// [`DecodeError::Malformed`] if unread bytes remain.
     pub fn end(&self, what: &'static str) -> Decoded<()> {
         if self.is_empty() {
             Ok(())
@@ -258,7 +258,7 @@ impl Decoder {
     /// Reads one byte.
     ///
     /// # Errors
-    /// Malformed at the end of the input.
+    /// [`DecodeError::Malformed`] if no byte remains.
     pub fn u8(&mut self, what: &'static str) -> Decoded<u8> {
         let byte = self.input.get(self.at).copied();
         self.at += usize::from(byte.is_some());
@@ -268,7 +268,7 @@ impl Decoder {
     /// Reads a flag.
     ///
     /// # Errors
-    /// Malformed when it is neither 0 nor 1.
+    /// [`DecodeError::Malformed`] if the byte is neither 0 nor 1.
     pub fn bool(&mut self, what: &'static str) -> Decoded<bool> {
         match self.u8(what)? {
             0 => Ok(false),
@@ -280,7 +280,7 @@ impl Decoder {
     /// Reads a number. Only the shortest form is accepted, so that each value has one encoding.
     ///
     /// # Errors
-    /// Malformed when it is too long or over 64 bits.
+    /// [`DecodeError::Malformed`] if the encoding is longer than necessary, or the number exceeds 64 bits.
     pub fn number(&mut self, what: &'static str) -> Decoded<u64> {
         let (mut value, mut used, mut is_valid) = (0_u64, 0, false);
         for (index, byte) in self.input[self.at..].iter().take(10).enumerate() {
@@ -305,7 +305,7 @@ impl Decoder {
     /// Reads a number that must fit in a smaller type.
     ///
     /// # Errors
-    /// Malformed when it does not.
+    /// [`DecodeError::Malformed`] if the number does not fit.
     pub fn small<T: TryFrom<u64>>(&mut self, what: &'static str) -> Decoded<T> {
         T::try_from(self.number(what)?).map_err(|_| DecodeError::Malformed { what })
     }
@@ -313,7 +313,7 @@ impl Decoder {
     /// Reads a byte string that shares the input's memory.
     ///
     /// # Errors
-    /// Malformed when it is longer than the input.
+    /// [`DecodeError::Malformed`] if the string is longer than the remaining input.
     pub fn bytes(&mut self, what: &'static str) -> Decoded<Bytes> {
         let range = self.skip_bytes(what)?;
         Ok(self.input.slice(range))
@@ -375,7 +375,7 @@ impl Decoder {
     /// a number to a key, or returns `None` if the number is invalid.
     ///
     /// # Errors
-    /// Malformed if a key is invalid or out of order, or any error from decoding a value.
+    /// [`DecodeError::Malformed`] if a key is invalid or out of order, or any error from decoding a value.
     pub fn map<K: Ord + Copy, V: Encode>(
         &mut self,
         what: &'static str,
@@ -548,8 +548,8 @@ impl Encode for Row {
         out.bytes(self.as_bytes());
     }
     fn decode(input: &mut Decoder) -> Decoded<Row> {
-        // Row names stay in tables that are limited by their number of entries. A shared name would keep its whole input alive,
-        // and even a short input can be a slice of a large receive buffer or storage block.
+        // Copy the key. Row keys stay in tables that limit their number of entries, but not their bytes. A slice would keep its whole
+        // input alive, and even a short input can be part of a large receive buffer or storage block.
         let name = input.copied_bytes("row")?;
         Row::from_bytes(name).ok_or(DecodeError::Malformed { what: "row" })
     }

@@ -7,9 +7,9 @@ pub use crate::legacy::Effect;
 /// Rare code paths. Metrics count them, and the test harness uses them to check that a run reached a path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Note {
-    /// A strong read sent an unproven value again.
+    /// A strong read found a value that was not proven to be chosen, and sent it to the acceptors again.
     ReadHelped,
-    /// Eventual state was absorbed through a ballot.
+    /// A proposal merged eventual writes into a strong value.
     Absorbed,
     /// A batch was chosen in one round trip, because a delegate executed it.
     Delegated,
@@ -35,9 +35,9 @@ pub enum Note {
     Pulled,
     /// Version vectors were exchanged.
     Exchanged,
-    /// An orphaned accepted value was recovered.
+    /// A node started to recover an accepted value that its proposer had not completed.
     Settled,
-    /// A message was dropped because it came from a fenced start, another cluster or another incarnation.
+    /// A message was dropped, for example because it came from another cluster, an unknown node or an earlier run of its sender.
     Fenced,
     /// This node detected that it had lost data.
     DataLost,
@@ -45,7 +45,7 @@ pub enum Note {
     DamageMet,
     /// An eventual write was merged with a concurrent one.
     Merged,
-    /// This node resumed voting after its peers answered.
+    /// This node resumed voting after its peers confirmed its store at startup.
     VotesAgain,
     /// This node had lost data, and has copied its rows back from its peers.
     Refilled,

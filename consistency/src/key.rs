@@ -25,11 +25,11 @@ mod range;
 pub use field::{Field, FieldType};
 pub use range::{Bounds, KeyRange, Order};
 
-/// A node: one process with one data directory. Named by the topology, unique in the cluster.
+/// The ID of a node, which is one process with one data directory. The topology assigns the ID, which is unique in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct NodeId(pub u16);
 
-/// A region: a group of nodes in one location. Its number is its position in the topology.
+/// The ID of a region, which is a group of nodes in one location. The ID is the region's position in the topology.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct RegionId(pub u8);
 
@@ -148,7 +148,8 @@ impl Row {
         Ok(Row(out.freeze()))
     }
 
-    /// Names a register in which Hansa stores its own copy of a keyspace's data. `name` must not be empty.
+    /// Builds the key of an *internal row*: a register in which Hansa stores its own copy of a keyspace's data. `name` must not be
+    /// empty.
     ///
     /// An internal row is replicated, moved, restricted and purged with its shard. It is a register in a keyspace of any type, and the
     /// keyspace's time to live does not apply to it. Scans, change streams and backups omit it. Only nodes that read format 3 can
@@ -185,7 +186,7 @@ impl Row {
         }
     }
 
-    /// The name in readable parts. Returns `None` for an internal row, and if the bytes do not name a row.
+    /// Decodes the key into its parts. Returns `None` for an internal row or an invalid key.
     pub fn parts(&self) -> Option<RowParts> {
         let (partition, sort, element) = self.split().filter(|_| !self.is_internal())?;
         Some(RowParts {
@@ -205,8 +206,8 @@ impl Row {
         Field::decode(self.split()?.2?)
     }
 
-    /// Splits the key into the escaped partition key, the escaped sort key and the element. It does not copy, because
-    /// it validates every key that comes from a peer or the store.
+    /// Splits the key into the escaped partition key, the escaped sort key and the element. It does not copy, because it runs for every
+    /// key that comes from a peer or the store.
     fn split(&self) -> Option<RowNameParts<'_>> {
         let (partition, rest) = escaped(self.0.get(HEAD..)?)?;
         let (sort, rest) = escaped(rest)?;
@@ -257,7 +258,7 @@ impl ShardId {
     }
 }
 
-/// The shard that holds a partition key: a stable hash, part of the stored format.
+/// The shard that holds a partition key. The hash function is part of the stored format, and must not change.
 pub fn shard_of(keyspace: KeyspaceId, shards: u16, partition: &[u8]) -> ShardId {
     let hash = xxhash_rust::xxh3::xxh3_64(partition);
     ShardId {

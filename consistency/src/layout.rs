@@ -25,8 +25,8 @@ use crate::version::{Origin, Seq};
 
 /// The key of the clock's reserved upper bound.
 pub const CLOCK: &[u8] = b"clock";
-/// The key of the agreed time at which the clock's bound was written: the latest time that a majority of regions had
-/// shown.
+/// The key of the *agreed time*: the latest time that the clocks of a majority of regions have shown. It is written together with
+/// [`CLOCK`].
 pub const AGREED: &[u8] = b"agreed";
 /// The key of the newest stored format that all nodes have reported that they can read.
 pub const FORMAT: &[u8] = b"format";
@@ -40,17 +40,17 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// The key prefix of the positions at which each shard's change history starts.
 pub const HISTORY: &[u8] = b"history/";
-/// The key of the times before which a store that began empty has no change history. Written only in format 3.
+/// The key of the history horizons. A store that started empty has no change history before these times. Requires stored format 3.
 pub(crate) const HORIZON: &[u8] = b"horizon";
-/// The key prefix of the shards that this node could not recover after a data loss. Format 3.
+/// The key prefix of the shards that this node could not recover after a data loss. Requires stored format 3.
 pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// The key of the store sequence.
 pub const SEQUENCE: &[u8] = b"sequence";
-/// The key of the point up to which the store is verified to have lost nothing.
+/// The key of the verified prefix: the store sequence up to which peers have confirmed that the store has lost nothing.
 pub const SURE: &[u8] = b"sure";
 /// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
-/// Present with [`LOST`] if the loss is limited to shards that have other voters. Format 4.
+/// The key that exists alongside [`LOST`] if the node lost only shards that have other voters. Requires stored format 4.
 pub(crate) const PARTIAL_LOSS: &[u8] = b"partial-loss";
 /// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
@@ -68,13 +68,14 @@ pub const EPOCH: &[u8] = b"epoch/";
 pub const SNAPSHOT: &[u8] = b"snapshot/";
 /// The key prefix of the watermarks that replace each shard's garbage-collected rows.
 pub const FORGOTTEN: &[u8] = b"forgotten/";
-/// The key that exists if this store was created after a loss, but still has its region's decisions about logs.
+/// The key that exists if this store replaced an intact store after an eviction. Such a store has no rows at first, but still knows
+/// where its region decided that logs end.
 pub const REMEMBERS: &[u8] = b"remembers";
 /// The key that exists until the late writes of an outdated store are merged.
 pub const LATE: &[u8] = b"late";
 /// The key prefix of evicted regions.
 pub const EVICTED: &[u8] = b"evicted/";
-/// The key prefix of the evictions after which each node's store was created.
+/// The key prefix of each node's renewal: the time of the eviction after which the node replaced its store.
 pub const RENEWED: &[u8] = b"renewed/";
 /// The key prefix of the seals of each shard's writers.
 pub const SEALS: &[u8] = b"seals/";
@@ -90,8 +91,8 @@ pub const CONFLICT_LOG: &[u8] = b"extent";
 pub use CONFLICT_LOG as LEDGER;
 /// The key prefix of conflicts.
 const CONFLICT: &[u8] = b"c";
-/// The number of consecutive shards whose positions in one origin's logs share a record. Every write changes a
-/// position, and the storage engine takes as long to write a small record as a larger one.
+/// The number of consecutive shards whose log positions share one record per origin. Every write changes a position, and a small record
+/// costs the storage engine as much time as a larger record.
 pub(crate) const LOGS_TOGETHER: u16 = 16;
 
 /// Last byte of the key of a slot's promise.
@@ -144,7 +145,7 @@ pub fn evicted(region: RegionId) -> Bytes {
     named(&[EVICTED, &[region.0]])
 }
 
-/// The key of the eviction after which a node's store was created.
+/// The key of a node's renewal. See [`RENEWED`].
 pub fn renewed(node: NodeId) -> Bytes {
     named(&[RENEWED, &node.0.to_be_bytes()])
 }
@@ -154,7 +155,7 @@ pub fn roster_of(of: &ReplicaSet) -> Bytes {
     named(&[ROSTER, &set(&of.nodes, of.generation)])
 }
 
-/// The same key for a replica set of generation 0.
+/// Like [`roster_of`], for a replica set of generation 0.
 pub fn roster(nodes: &[NodeId]) -> Bytes {
     named(&[ROSTER, &set(nodes, 0)])
 }
@@ -164,12 +165,12 @@ pub fn fence_of(of: &ReplicaSet) -> Bytes {
     named(&[FENCE, &set(&of.nodes, of.generation)])
 }
 
-/// The same key for a replica set of generation 0.
+/// Like [`fence_of`], for a replica set of generation 0.
 pub fn fence(nodes: &[NodeId]) -> Bytes {
     named(&[FENCE, &set(nodes, 0)])
 }
 
-/// The key of the positions in an origin's logs of these shards.
+/// The key of the record that holds the positions of one origin's logs in these shards.
 pub fn log_states(shards: &RangeInclusive<ShardId>, origin: Origin) -> Bytes {
     named(&[LOGS, &log(*shards.start(), origin)])
 }
@@ -200,7 +201,7 @@ pub fn conflict_number(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(number.try_into().ok()?))
 }
 
-/// The key of the number of the last conflict that a node's write to a row lost.
+/// The key of the index record that points to the last conflict in which node `loser` lost a write to `row`.
 pub fn conflict_of(row: &Row, loser: NodeId) -> Bytes {
     let name = [row.as_bytes(), &loser.0.to_be_bytes()[..]].concat();
     named(&[b"r", &xxhash_rust::xxh3::xxh3_128(&name).to_be_bytes()])
@@ -291,7 +292,7 @@ fn node_of(name: &[u8]) -> Option<NodeId> {
 fn set(nodes: &[NodeId], generation: u64) -> Vec<u8> {
     let mut name: Vec<u8> = nodes.iter().flat_map(|it| it.0.to_be_bytes()).collect();
     if generation > 0 {
-        // No node has this number.
+        // The separator cannot be mistaken for a node, because no node has this number.
         name.extend(u16::MAX.to_be_bytes());
         name.extend(generation.to_be_bytes());
     }

@@ -12,8 +12,8 @@ pub const ELEMENT_BYTES_MAX: usize = 4096;
 /// The maximum number of changes in one atomic write. Their rows are read in one step, which blocks other requests.
 pub const ATOMIC_CHANGES_MAX: usize = 100;
 
-/// The maximum total size of an atomic write's keys and values, in bytes. The write is one log entry, which must not be
-/// larger than the entry for the largest value.
+/// The maximum total size of an atomic write's keys and values, in bytes. The write is one log entry, and must be no larger than an
+/// entry that holds the largest allowed value.
 pub const ATOMIC_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The maximum total size of a bundle's sort keys and values, in bytes. Every strong write carries the whole bundle.
@@ -45,11 +45,11 @@ pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 /// node's wall clock differs from the clocks of a majority by more than this limit, the node uses their time instead.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 500;
 
-/// After a clock is set back, time continues but runs slower by one part in this number until the clock has caught up.
-/// A time to live of one hour then lasts seven minutes longer.
+/// After a wall clock is set back, the node's time keeps advancing, but more slowly, until the wall clock has caught up. This divisor
+/// sets the slowdown: 10 means one tenth. A time to live of one hour then lasts seven minutes longer.
 pub const CLOCK_SLOWED: i64 = 10;
 
-/// How long writes wait after startup for a majority to report their clocks, in milliseconds. It covers the second
+/// How long writes wait after startup for a majority to report their clocks, in milliseconds. The wait is long enough for a second
 /// heartbeat, in case the first is lost.
 pub const CLOCKS_HEARD_MS: u64 = HEARTBEAT_IDLE_MS + 500;
 
@@ -83,7 +83,7 @@ pub(crate) const SERVED_FORWARDS_MAX: usize = 4096;
 /// The maximum number of remembered answers to eventual and session writes. Only the latest answer for each session and row is kept.
 pub(crate) const RECENT_ANSWERS_MAX: usize = 65_536;
 
-/// The maximum number of sessions for which the highest request number is remembered after its answer was evicted. A client
+/// The maximum number of sessions whose highest request number is still remembered after the request's answer was evicted. A client
 /// uses one session per concurrent call, so the sessions that write often stay in the table.
 pub(crate) const RECENT_SESSIONS_MAX: usize = 65_536;
 
@@ -93,16 +93,16 @@ pub(crate) const FOREIGN_REQUEST_IDS_MAX: usize = 65_536;
 /// The number of sessions whose latest request ID a strong row records.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 
-/// The highest strong version of a row that tombstone collection removes. New rows of a shard start above the versions of its removed
-/// rows, so this limit leaves each of them more than a billion strong writes.
+/// Tombstone collection does not remove a row whose strong version is above this limit. New rows of a shard start above the versions of
+/// its removed rows, so the limit leaves each new row more than a billion strong writes.
 pub(crate) const COLLECTED_VERSION_MAX: u32 = 3 << 30;
 
 /// The average number of request IDs in a full stored page. A table up to this size is stored and sent as part of its value, because a
 /// separate record or a difference would save little.
 pub(crate) const REQUEST_IDS_PER_PAGE: usize = 8;
 
-/// The size of one generation of cached tables of request IDs, in encoded bytes: 64 full tables. The acceptor has a cache of two
-/// generations, and all outgoing links share another.
+/// The size of one generation of a request ID cache, in encoded bytes. It holds 64 full tables. A cache has two generations. The
+/// acceptor has one cache, and all outgoing links share the memory of a second cache.
 pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
 
 /// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that one link gets: two full tables.
@@ -175,12 +175,12 @@ pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
 /// The number of shards that one step checks for log truncation.
 pub const LOGS_LOOKED_AT: usize = 256;
 
-/// Kept for programs of version 0.1.0 that name it.
+/// Kept only for compatibility with programs that were written against version 0.1.0.
 #[deprecated(note = "nodes do not use this constant")]
 pub const AGREED_MS: u64 = 10_000;
 
-/// The minimum time for which a tombstone is kept, in milliseconds. It is longer than a restore into the same cluster,
-/// a retried request or a page of rows may be in flight.
+/// The minimum time for which a tombstone is kept, in milliseconds. It must outlast anything in flight that could bring the row back: a
+/// restore into the same cluster, a retried request or a page of copied rows.
 pub const DELETED_MS: u64 = 600_000;
 
 /// The interval between searches for collectable tombstones, in milliseconds.
@@ -194,10 +194,10 @@ pub const COLLECT_STEP_MS: u64 = 50;
 /// collection or is unreachable.
 pub const COLLECT_SHARDS_LOOKED: usize = 64;
 
-/// The bytes of rows that one search reads. Each row counts as [`COLLECT_ROW_BYTES`] more than its size.
+/// The maximum number of bytes that one search for tombstones reads. Each row counts as its size plus [`COLLECT_ROW_BYTES`].
 pub const COLLECT_BYTES_SEEN: usize = 1 << 16;
 
-/// The fixed cost of visiting a row or a shard in a search, in bytes.
+/// The fixed cost that a search for tombstones counts for each row or shard that it visits, in bytes.
 pub const COLLECT_ROW_BYTES: usize = 256;
 
 /// The maximum number of tombstones that one collection removes.
@@ -206,7 +206,7 @@ pub const COLLECT_ROWS_MAX: usize = 256;
 /// The maximum number of deletions that one step absorbs into strong values.
 pub const COLLECT_ABSORBED_MAX: usize = 16;
 
-/// How many times a search immediately revisits the same tombstones after it has reconciled their votes.
+/// How many times in a row a search for tombstones returns to the same rows immediately after it has reconciled their votes.
 pub const COLLECT_TRIES_MAX: u8 = 32;
 
 /// How long one replica leads a shard's tombstone collection before the next replica takes over, in milliseconds.
@@ -221,20 +221,21 @@ pub const COLLECT_ROUND_MS: u64 = 30_000;
 /// The time after which an unanswered request for a quota share is repeated, in milliseconds.
 pub const SHARES_AGAIN_MS: u64 = 1000;
 
-/// Time between a change of a quota and the check whether its shares need spreading, in milliseconds. One check covers all changes
-/// in that time, and earlier transfers have arrived by then.
+/// The delay between a change to a quota and the check whether its shares must be redistributed among the nodes, in milliseconds. One
+/// check covers all changes in that time, and earlier transfers have arrived by then.
 pub(crate) const SPREAD_DELAY_MS: u64 = 3000;
 
-/// Changed quota rows that wait for that check. The limit bounds memory: a scan finds the rows that did not fit.
+/// The maximum number of changed quota rows that are queued for a check of their shares. The limit bounds memory. A scan finds the rows
+/// that did not fit.
 pub(crate) const SPREAD_QUEUE_MAX: usize = 2048;
 
-/// Quota rows that one maintenance step checks, so that requests do not wait long behind the step.
+/// The maximum number of quota rows that one maintenance step checks, so that requests do not wait long behind the step.
 pub(crate) const SPREAD_ROWS_AT_ONCE: usize = 1024;
 
-/// Bytes of quota rows that one maintenance step scans. A page of this size has fewer than [`SPREAD_ROWS_AT_ONCE`] rows.
+/// The bytes of quota rows that one maintenance step scans. A page of this size has fewer than [`SPREAD_ROWS_AT_ONCE`] rows.
 pub(crate) const SPREAD_SCAN_BYTES: usize = 16 * 1024;
 
-/// Shards that one maintenance step scans for quota rows, because an empty shard also costs a read.
+/// The maximum number of shards that one maintenance step scans for quota rows. Even an empty shard costs a read.
 pub(crate) const SPREAD_SCAN_SHARDS: usize = 64;
 
 /// How long a peer may take to send a page of rows before the next page is requested from other peers, in milliseconds.
@@ -257,8 +258,8 @@ pub const EXCHANGE_GROUPS: usize = 16;
 /// The maximum number of shards in one exchange response.
 pub const EXCHANGE_SHARDS_MAX: usize = 512;
 
-/// The number of prefixes at which an exchange response takes no further shards. A shard has one prefix for every
-/// origin that ever wrote to it.
+/// A response in a version-vector exchange takes no further shards once it has this many log positions. A shard has one position for
+/// every origin that ever wrote to it.
 pub const EXCHANGE_PREFIXES_MAX: usize = 16_384;
 
 /// The maximum number of rows in one page of a scan.
@@ -286,24 +287,23 @@ pub const CHAIN_REFUSED_MS: u64 = 600;
 /// dropped.
 pub const EARLY_MESSAGES_MAX: usize = 128;
 
-/// The interval at which a node checks its progress in a move, in milliseconds.
+/// The interval at which a node checks its progress in a rebalancing, in milliseconds.
 pub const MOVE_STEP_MS: u64 = 50;
 
-/// How long a node must be unreachable before a move may continue without it, in milliseconds. That restarts the stage,
-/// so a quick restart of the node should not trigger it.
+/// How long a node must be unreachable before a rebalancing may continue without it, in milliseconds. Continuing without a node
+/// restarts the current stage, so the time must be longer than a quick restart of the node.
 pub const ABSENT_AFTER_MS: u64 = 3000;
 
-/// Once all nodes have completed a stage, how long each configuration voter waits for the preceding voter to propose
-/// the next stage, in milliseconds.
+/// Configuration voters take turns to propose the next rebalancing stage once all nodes have completed the current stage. Each voter
+/// waits this long for the preceding voter, in milliseconds.
 pub const STAGE_TURN_MS: u64 = 1500;
 
-/// The default rate at which a node copies data during a move. It is limited because the same disks and links serve
-/// clients.
+/// The default rate at which a node copies data during rebalancing. It is limited because the same disks and links serve clients.
 pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
     std::num::NonZeroU64::new(32_000_000).expect("not 0");
 
-/// The idle time for which a rate-limited copy may catch up, in milliseconds. It compensates for the round trip that
-/// follows each pause.
+/// The maximum idle time that a rate-limited copy may make up for by copying faster, in milliseconds. This allowance compensates for
+/// the round trip that follows each pause.
 pub const COPY_MADE_UP_MS: u64 = 500;
 
 /// The maximum number of shards whose state a node requests from other replicas at once.
@@ -333,9 +333,9 @@ pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
 /// The maximum number of rows that a node proposes again at once because it could not copy their votes.
 pub const TRANSFER_PROPOSED_MAX: usize = 64;
 
-/// The minimum wait before a node proposes such a row, in milliseconds. Usually the node has promised a higher ballot
-/// to an operation in progress, and is about to accept its value. A proposal from each new replica would preempt that
-/// operation.
+/// The minimum wait before a node proposes a row whose votes it could not copy, in milliseconds. Usually the node has promised a higher
+/// ballot to an operation in progress, and is about to accept that operation's value. A proposal from each new replica would preempt
+/// the operation.
 pub const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
 
 /// The number of records that one step deletes from shards that have left the node.
@@ -345,8 +345,8 @@ pub const DELETED_AT_ONCE: usize = 1024;
 /// message.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 
-/// Limits the local rows that a replica reads to apply a page of rows. Besides the rows in the page, it reads one row
-/// for every this many bytes of the page size limit.
+/// Limits how many local rows a replica reads to apply one page of a shard transfer. The limit is the number of rows in the page, plus
+/// the page size limit divided by this number of bytes.
 pub const TRANSFER_ROW_BYTES: usize = 128;
 
 /// The heartbeat interval while no request is waiting, in milliseconds.
@@ -366,11 +366,11 @@ pub const UPKEEP_LOST_MS: u64 = 100;
 /// The heartbeat interval toward a peer at which a request is waiting, in milliseconds.
 pub const HEARTBEAT_BUSY_MS: u64 = 20;
 
-/// The number of logs at which a heartbeat takes no further shards, and leaves the rest to the next heartbeat. At about
-/// 25 bytes per log, a heartbeat is well below the 4 MiB message limit.
+/// A heartbeat takes no further shards once it lists this many logs. The remaining shards go into the next heartbeat. At about 25 bytes
+/// per log, a heartbeat is well below the 4 MiB message limit.
 pub const HEARTBEAT_LOGS_MAX: usize = 1 << 15;
 
-/// How long a peer that asked for fast heartbeats keeps getting them, milliseconds.
+/// How long a node keeps sending frequent heartbeats to a peer that requested them, in milliseconds.
 pub const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
 
 /// The minimum interval between two writes of the closed timestamps, in milliseconds. They are added to batches that
@@ -384,10 +384,10 @@ pub const PEER_SILENT_MS: u64 = 3500;
 /// waiting is predicted to be faster than forwarding. The request waits for twice the predicted time if that is longer.
 pub const SESSION_WAIT_MIN_MS: u64 = 100;
 
-/// One attempt of a strong operation lasts this many round trips to its quorum before a new ballot.
+/// The timeout of one attempt of a strong operation, in round trips to its quorum. The next attempt uses a new ballot.
 pub const ATTEMPT_ROUND_TRIPS: u32 = 3;
 
-/// One attempt of a strong operation lasts at least this long, milliseconds.
+/// The minimum timeout of one attempt of a strong operation, in milliseconds.
 pub const ATTEMPT_MS_MIN: u64 = 400;
 
 /// The margin for syncs and CPU load in the timeout of a delegated or combined batch, in milliseconds. The batch is
@@ -409,16 +409,16 @@ pub const DELEGATE_SHUNNED_MS: u64 = 5000;
 /// in each direction.
 pub const DELEGATE_STEP_MS: u64 = 20;
 
-/// How long a contended row's operations go to its owner, the coordinator whose ballots last won the row, in
-/// milliseconds. After that, each node proposes its own operations again, which takes fewer round trips without
+/// How long nodes keep sending a contended row's operations to the row's *owner*, in milliseconds. The owner is the coordinator whose
+/// ballot last won the row. After this time, each node proposes its own operations again, which takes fewer round trips without
 /// contention.
 pub const OWNER_KEPT_MS: u64 = 2000;
 
 /// The granularity with which owners are ranked by their round-trip time to a quorum, in milliseconds.
 pub const OWNER_RANK_MS: u128 = 10;
 
-/// How many times an owner for which other nodes wait retries immediately after a rejection. After that, it backs off
-/// like any other proposer.
+/// How many times a row's owner retries immediately after a rejection while other nodes are waiting for it. After that, the owner backs
+/// off like any other proposer.
 pub const OWNER_ATTEMPTS_MAX: u32 = 16;
 
 /// How many times a node sends the same batch to a responsive owner before it proposes the batch itself. Its own
@@ -432,16 +432,17 @@ pub const OWNERS_MAX: usize = 4096;
 /// the meantime join the next batch.
 pub const GROUPS_AWAY_MAX: usize = 4;
 
-/// The number of batches that are sent to the owner without delay. Further batches wait for part of a round trip, so
-/// that operations that arrive together share a batch.
+/// The number of batches per row that a coordinator sends to the row's owner without delay. Further batches wait for part of a round
+/// trip, so that operations that arrive together share a batch.
 pub const GROUPS_AWAY_AT_ONCE: usize = 2;
 
-/// The number of batches per proposer that a strong value records. A row's next batch waits if it would be this far
-/// ahead of the coordinator's oldest batch in flight.
+/// The number of batches per proposer that a strong value records. A coordinator delays a new batch that would be this many batches
+/// ahead of its oldest batch in flight for the row.
 pub const GROUPS_KEPT_MAX: usize = 16;
 
-/// The maximum number of other coordinators' batches under one ballot, and waiting for the next ballot. Further batches
-/// get no response, so their coordinators propose them. Each node contributes up to [`GROUPS_AWAY_MAX`].
+/// The maximum number of batches from other coordinators that a row's owner proposes under one ballot. The same limit applies to the
+/// batches that wait for the next ballot. Further batches get no response, so their own coordinators propose them. Each node
+/// contributes up to [`GROUPS_AWAY_MAX`] batches.
 pub const HANDED_MAX: usize = 256;
 
 /// How long an owner retries another coordinator's batch with new ballots, in milliseconds. It is longer than that
@@ -456,18 +457,18 @@ pub const GROUP_BYTES_MAX: usize = 1 << 20;
 /// The largest possible batch fits.
 pub const COMBINE_BYTES_MAX: usize = 13 << 18;
 
-/// The maximum number of rows with a reserved ballot. The most recently written rows keep theirs, and a write to any
-/// other row takes one more round trip.
+/// The maximum number of rows with a reserved ballot. The most recently written rows keep their reservations. A write to any other row
+/// takes one more round trip.
 pub const KEPT_ROWS_MAX: usize = 16_384;
 
-/// The lifetime of a reserved ballot, in milliseconds. After that, another node may have written the row unnoticed, and
-/// a rejection costs more than a prepare phase.
+/// The lifetime of a reserved ballot, in milliseconds. After this time, another node may have written the row in the meantime, and a
+/// rejected ballot costs more than a prepare phase.
 pub const KEPT_FOR_MS: u64 = 60_000;
 
 /// Longest pause between two attempts of a strong operation, milliseconds.
 pub const BACKOFF_MS_MAX: u64 = 2000;
 
-/// Round trip assumed towards a peer that was not measured yet, milliseconds.
+/// The round-trip time that is assumed for a peer until it has been measured, in milliseconds.
 pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 
 /// The time after which an acceptor recovers an accepted value that is not known to be chosen, in milliseconds.
@@ -480,7 +481,7 @@ pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 /// millisecond.
 pub const RECOVERY_SLOTS_LOOKED: usize = 256;
 
-/// Pause between two such steps, milliseconds: some ten thousand slots a second.
+/// The pause between two steps of the scan for unsettled values, in milliseconds. The scan covers about ten thousand slots a second.
 pub const RECOVERY_SLOTS_MS: u64 = 20;
 
 /// The deadline of a request that does not specify one, in milliseconds.
@@ -509,8 +510,8 @@ pub const REPLICA_SILENT_MS: u64 = 2 * HEARTBEAT_IDLE_MS;
 /// writer's logs.
 pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 
-/// The additional delay before each further replica of a region proposes a seal or roster, in milliseconds. Usually
-/// only one replica then proposes.
+/// The replicas of a region take turns to propose a seal or roster, so that usually only one of them proposes. Each replica waits this
+/// much longer than the preceding replica, in milliseconds.
 pub const SEAL_TURN_MS: u64 = 200;
 #[doc(hidden)]
 pub use SEAL_TURN_MS as ROSTER_TURN_MS;
@@ -534,42 +535,45 @@ pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// The maximum number of conflicts that one step drops when the conflict log exceeds its size or age limit.
 pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
 
-/// Conflicts that one step checks for keyspaces that have left the region. The limit keeps the step short.
+/// The number of conflicts that one step checks when it removes the conflicts of keyspaces that have left the region. The limit keeps
+/// the step short.
 pub(crate) const CONFLICTS_SWEPT_AT_ONCE: usize = 1024;
 
 /// The number of sketch symbols that are updated with every write. They can find about 700 differing items without a
 /// scan of all rows. Doubling the number would add a tenth to their cost per write.
 pub const SKETCH_KEPT_SYMBOLS: u32 = 1024;
 
-/// Coded symbols in one message, at most: 17 bytes each, well under the 4 MiB message bound of the wire.
+/// The maximum number of sketch symbols in one message. At 17 bytes per symbol, the message is well below the 4 MiB limit.
 pub const SKETCH_MESSAGE_SYMBOLS_MAX: u32 = 1 << 15;
 
 /// The maximum number of rows that one step reads for a comparison with a peer. The step takes about a millisecond.
 pub const REPAIR_STEP_ROWS: usize = 256;
 
-/// The maximum number of shards that such a step visits, because many are empty.
+/// The maximum number of shards that one repair step visits. The row limit alone is not enough, because many shards are empty.
 pub const REPAIR_STEP_SHARDS: usize = 16;
 
-/// The size in bytes at which such a step reads no further rows.
+/// The size in bytes at which a repair step reads no further rows.
 pub const REPAIR_STEP_BYTES: usize = 64 << 10;
 
-/// The longest pause between two such steps, in milliseconds: 2,560 rows a second. Large data shortens the pause.
+/// The longest pause between two repair steps, in milliseconds. It allows 2,560 rows a second. A node with more data uses a shorter
+/// pause.
 pub const REPAIR_STEP_MS: u64 = 100;
 
-/// The shortest such pause, which also applies while an operator waits for the outcome: a tenth of the driver's time.
+/// The shortest pause between two repair steps, in milliseconds. It also applies while an operator waits for the outcome. Repair then
+/// takes a tenth of the driver's time.
 pub const REPAIR_STEP_URGENT_MS: u64 = 10;
 
 /// The pause between startup or the end of a full comparison and the next full comparison, in milliseconds.
 pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
 
-/// Adjacent shards are compared together while their logs have had at most this many entries. Each comparison costs a
-/// few hundred bytes even if nothing differs, but a larger one takes longer while rows continue to change.
+/// Repair compares adjacent shards together as long as their logs total at most this many entries. Each comparison costs a few hundred
+/// bytes even if nothing differs. A larger comparison takes longer, and more rows change in the meantime.
 pub const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
 
 /// The number of differing rows per peer whose keys are recorded.
 pub const REPAIR_ROWS_NAMED: usize = 20;
 
-/// Comparisons that a replica leads at once.
+/// The maximum number of comparisons that a replica leads at once.
 pub const REPAIRS_AT_ONCE: usize = 4;
 
 /// The maximum number of comparisons that a replica serves for other replicas at once. Each keeps 260 kB of symbols in
@@ -587,8 +591,8 @@ pub const REPAIR_AGAIN_MS: u64 = 1000;
 /// How many times a comparison is retried before it is postponed to the next pass.
 pub const REPAIR_TRIES_MAX: u8 = 10;
 
-/// How long a comparison waits for a response before it is abandoned, in milliseconds. Four times the time that it took
-/// to read the rows is added.
+/// How long a comparison waits for a response before it is abandoned, in milliseconds. The peer must read its rows first, so the wait
+/// is extended by four times the duration of the local read.
 pub const REPAIR_SILENT_MS: u64 = 10_000;
 
 /// The number of symbols in the first response to a comparison. They can find about ten differing rows, and cost little

@@ -139,8 +139,8 @@ pub struct Append {
     /// Whether the receiver can omit the acknowledgement, because no request at the sender waits for it. Always false
     /// within a region.
     pub silent: bool,
-    /// The ends of the sender's other logs of the shard. A replica that has those logs and this run has everything that
-    /// the sender wrote up to the run's last timestamp.
+    /// The ends of the sender's other logs of the shard. With those logs and this run, a replica has everything that the sender wrote
+    /// to the shard up to the run's last timestamp.
     pub others: Vec<Prefix>,
     /// The position of this push among all pushes to the receiver. `None` within a region.
     pub place: Option<Place>,
@@ -150,8 +150,8 @@ pub struct Append {
     pub roster: Version,
 }
 
-/// The position of a push among the pushes from one node to another since a heartbeat. A receiver that has the
-/// heartbeat and every later push knows up to which time it has the sender's entries in all shards.
+/// The position of a push among the pushes that one node has sent to another since a heartbeat. From the heartbeat and all later
+/// pushes, the receiver can tell up to which time it has all of the sender's entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     /// The sender's newest heartbeat to the receiver.
@@ -204,14 +204,14 @@ pub struct Heartbeat {
     pub ping: u64,
     /// The number of the newest heartbeat from the peer, and the time since it arrived.
     pub echo: Option<Echo>,
-    /// The sender's earlier heartbeat relative to which `assigned` is complete, or 0 if `assigned` lists everything. A
-    /// receiver that has not processed the earlier heartbeat must not draw conclusions from this one.
+    /// The number of the earlier heartbeat to which `assigned` is relative, or 0 if `assigned` lists all logs. A receiver that has not
+    /// processed the earlier heartbeat must not draw conclusions from this heartbeat.
     pub since: u64,
     /// The last assigned sequence number in each of the sender's own logs, for each shard that changed since the
     /// heartbeat that the peer last echoed.
     ///
-    /// Each unresponsive writer for which the sender vouches in such a shard appears as an origin with incarnation 0,
-    /// with the position up to which the sender has applied that writer's logs.
+    /// The list also contains the unresponsive writers for which the sender vouches in these shards. Such a writer appears as an origin
+    /// with incarnation 0. Its sequence number is the position up to which the sender has applied the writer's logs.
     pub assigned: Vec<(ShardId, Origin, Seq)>,
     /// A digest of the sender's version vectors over the shards it shares with the peer; `None` when
     /// not computed this time.
@@ -234,10 +234,10 @@ pub struct Heartbeat {
     pub accepted: Vec<(ShardId, Version)>,
     /// The evictions that are not recorded in a configuration.
     pub evicted: Vec<Eviction>,
-    /// The eviction after which the sender's store was created, if any. Together with `evicted`, the sender also lists
-    /// the stores of other nodes.
+    /// Reports of stores that were replaced after an eviction. The list covers the sender's own store, and can also cover the stores of
+    /// other nodes.
     pub renewed: Vec<Renewed>,
-    /// Whether the sender, if it lost data, remembers what the replicas of its region decided about their logs.
+    /// Whether the sender still knows where its region decided that logs end. This matters only if the sender has lost data.
     pub remembers: bool,
     /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
     /// closed timestamps.
@@ -246,8 +246,8 @@ pub struct Heartbeat {
     pub takes_more: bool,
     /// The sender's uncorrected wall clock, in milliseconds since 1970. `None` from older versions.
     pub clock_ms: Option<u64>,
-    /// The agreed time: the latest time that the sender knows the clocks of a majority of regions to have shown, in
-    /// milliseconds since 1970. It is 0 if unknown.
+    /// The agreed time, as far as the sender knows: the latest time that the clocks of a majority of regions have shown. It is in
+    /// milliseconds since 1970, or 0 if unknown.
     pub agreed_ms: u64,
     /// The newest rebalancing stage that the sender has completed.
     pub stage_done: u64,

@@ -119,7 +119,7 @@ impl Voters {
         self.regions.contains_key(&region) && sets.all(|nodes| is_majority(nodes, &has))
     }
 
-    /// Whether the node belongs to a region's replica set in which `has` does not select a majority yet.
+    /// Whether a response from `node` is still needed: its region's replica set has no majority among the nodes selected by `has`.
     pub(crate) fn is_wanted(&self, node: NodeId, has: impl Fn(NodeId) -> bool) -> bool {
         let mut all = self.sets().iter().flat_map(|it| it.regions.values());
         all.any(|nodes| nodes.contains(&node) && !is_majority(nodes, &has))
@@ -145,9 +145,9 @@ impl Voters {
         })
     }
 
-    /// Whether a decision may be known only to the nodes in `these`. That is possible if they contain a quorum. It is
-    /// also possible if the region has several replicas, which decide where their logs end, and a majority of them is
-    /// `forgetful`.
+    /// Whether the nodes selected by `these` may be the only nodes that know of some decision. There are two cases. Either they contain
+    /// a quorum, or `forgetful` selects a majority of a region that has several replicas. Such a majority decides where the region's
+    /// logs end.
     pub fn may_know_alone(
         &self,
         region: RegionId,
@@ -199,8 +199,9 @@ impl Committers {
         self.0.iter().all(|set| is_majority(set, &has))
     }
 
-    /// Whether, in each set, every majority contains a node that has `answered` and `remembers`. A set also counts as
-    /// covered if all of its nodes have answered, because no other node can know more.
+    /// Whether enough nodes have answered to reveal every earlier decision. In each set, every majority must contain a node for which
+    /// both `answered` and `remembers` are true. It is also enough if all nodes of the set have answered, because no other node can
+    /// know more.
     pub fn are_covered(
         &self,
         answered: impl Fn(NodeId) -> bool,
@@ -236,12 +237,12 @@ impl Tally {
         self.yes.contains(&node)
     }
 
-    /// How many were counted.
+    /// The number of nodes that were counted.
     pub fn len(&self) -> usize {
         self.yes.len()
     }
 
-    /// Whether none was counted.
+    /// Whether no node was counted.
     pub fn is_empty(&self) -> bool {
         self.yes.is_empty()
     }
@@ -268,7 +269,7 @@ impl FromIterator<NodeId> for Tally {
 /// The replicas of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
-    /// The configuration version that started the last move that changed a set of several replicas in the region. Only
+    /// The configuration version that started the last rebalancing of a multi-replica set in this region, or 0 if there was none. Only
     /// generation 0 has rosters.
     pub generation: u64,
     /// The replicas, in ascending order.

@@ -34,7 +34,7 @@ pub struct Change {
     pub row: Row,
     /// The state to merge into the row.
     pub state: State,
-    /// The chosen ballot whose value this is, or [`Ballot::ZERO`] for an eventual write.
+    /// The ballot under which this state was chosen, or [`Ballot::ZERO`] for an eventual write.
     pub chosen: Ballot,
 }
 
@@ -73,7 +73,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// The time from which the row is absent, if it is deleted or expires and tombstone collection may remove it.
+    /// The time at which the row was deleted or expires. Returns `None` if the row stays live, or if tombstone collection is not
+    /// allowed to remove it.
     pub(crate) fn ends(&self) -> Option<Hlc> {
         let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
         ends.then(|| self.touched.newest().max(self.state.expires_at()))

@@ -19,7 +19,7 @@ pub enum Level {
     Eventual,
     /// Like `Eventual`, but the request also observes every write that the session has seen.
     Session,
-    /// Linearizable: a majority of regions.
+    /// Linearizable. The request needs a majority of regions.
     Strong,
 }
 
@@ -117,18 +117,18 @@ pub struct ScannedRow {
     pub row: Row,
     /// The row's value. A scan omits rows without a value.
     pub found: Found,
-    /// Its version.
+    /// The row's version.
     pub etag: Bytes,
     /// When the value expires, or [`Hlc::ZERO`] for never.
     pub expires_at: Hlc,
 }
 
-/// How a strong operation was decided. A combined receipt reports the path that is listed last here.
+/// How a strong operation was decided. If a request has several parts, its receipt reports the path that comes last in this enum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Path {
     /// A read whose newest ballot was proven chosen: one round trip.
     Proven,
-    /// A read that sent an unproven value again.
+    /// A read that had to send a value to the acceptors again, to make sure that it was chosen.
     Helped,
     /// Executed in the nearest other region: one round trip.
     Delegated,
@@ -172,7 +172,7 @@ pub struct Receipt {
     pub staleness: Option<Duration>,
     /// The nodes that took part.
     pub replicas: Vec<NodeId>,
-    /// Their regions.
+    /// The regions of those nodes.
     pub regions: Vec<RegionId>,
     /// For a write: the regions in which it was durable when the reply left.
     pub durable_regions: Vec<RegionId>,

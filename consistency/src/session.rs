@@ -112,7 +112,7 @@ impl Context {
         }
     }
 
-    /// Records that the session saw a value expired at this moment. Replicas use the moment to evaluate expiry, and never wait for it.
+    /// Records that the session saw a value as expired at `moment`. Replicas use the moment to evaluate expiry, and never wait for it.
     pub fn pass(&mut self, moment: Hlc) {
         if moment > self.newest() {
             self.moment = moment;
@@ -230,7 +230,7 @@ impl SessionToken {
         if context.is_empty() {
             return Bytes::new();
         }
-        // This is the moment if it is above all regions' values.
+        // `newest` is the context's moment if that is above all regions' values.
         let newest = context.newest();
         let latest = context.iter().map(|(_, hlc)| hlc).max();
         // With the maximum number of regions, a token has no space for a separate moment. Raising a region's value instead is safe,
@@ -300,7 +300,8 @@ impl SessionToken {
             return Err(TokenError::Malformed);
         }
         let mut context = fields(body.slice(5..), token[0]).ok_or(TokenError::Malformed)?;
-        // A wrong clock made a value expire too early. Other replicas do not have to follow it.
+        // A moment far in the future comes from a wrong clock, which made a value expire too early. Drop the moment instead of
+        // rejecting the token.
         if check_ahead(now, context.moment).is_err() {
             context.moment = Hlc::ZERO;
         }
@@ -425,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_tokens_have_the_lower_loss_mark_and_rows_do_not_change_it() {
+    fn merging_contexts_keeps_the_lower_loss_mark_and_ignores_a_missing_mark() {
         let marked = |value, mark: Option<u64>| {
             let mut context = Context::of(RegionId(0), Hlc(value));
             context.set_loss_mark(mark.map(Hlc));
@@ -440,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_with_the_largest_values_and_a_loss_mark_fits() {
+    fn a_token_with_the_largest_values_and_a_loss_mark_stays_within_its_size_limit() {
         let mut all = Context::new();
         for region in 0..REGIONS_MAX {
             all.raise(RegionId(region as u8), Hlc(1 + region as u64));
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_keeps_its_stage_and_fits_with_all_regions() {
+    fn a_token_with_all_regions_keeps_its_stage_and_stays_within_its_size_limit() {
         let (cluster, wall_ms) = (ClusterId(1), 1_800_000_000_000);
         let mut context = Context::of(RegionId(0), Hlc::from_ms(wall_ms));
         for region in 1..REGIONS_MAX as u8 {
@@ -469,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_kept_while_no_region_is_newer_and_fits_with_all_regions() {
+    fn a_token_keeps_its_expiry_moment_until_a_region_passes_it_and_stays_within_its_size_limit() {
         let mut context = Context::of(RegionId(0), Hlc(5));
         context.pass(Hlc(4));
         assert_eq!(context, Context::of(RegionId(0), Hlc(5)));
@@ -533,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_of_a_context_keeps_its_released_form() {
+    fn the_stored_encoding_of_a_context_matches_released_versions() {
         let mut context = Context::of(RegionId(2), Hlc(5));
         context.pass(Hlc(9));
         let released = Bytes::from_static(&[1, 2, 2, 5, 0x80, 2, 9]);

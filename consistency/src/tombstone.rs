@@ -36,19 +36,18 @@ pub struct Collect {
     pub round: u64,
     /// The requested step.
     pub step: Step,
-    /// The leader's timestamp at the start of the collection. A replica that has advanced its clock to this time, and
-    /// has applied the entries logged by then, has applied every write up to this time.
+    /// The leader's timestamp at the start of the collection. A replica has applied every write up to this time once it has advanced
+    /// its clock to this time and has applied the entries logged by then.
     pub moment: Hlc,
     /// The deleted rows.
     pub rows: Vec<Tombstone>,
     /// The highest ballot that any replica had promised for one of the rows. Set from [`Step::Retire`] on.
     pub promised: Ballot,
-    /// The replicas that are excluded because their region was evicted. A replica that considers a different set
-    /// outdated does not respond.
+    /// The replicas that are excluded because their region was evicted. A replica that disagrees with this list does not respond.
     pub without: Vec<NodeId>,
-    /// The leader's applied position in each log at the start of the collection. From [`Step::Retire`] on, the highest
-    /// position that any replica had logged when all agreed. The request is repeated to a replica that has applied
-    /// less.
+    /// A position in each log. In [`Step::Agree`], it is the leader's applied position at the start of the collection. In later steps,
+    /// it is the highest position that any replica had logged when all replicas agreed. The leader repeats the request to a replica
+    /// that has applied less.
     pub logged: Vec<(Origin, Seq)>,
 }
 
@@ -59,8 +58,8 @@ pub enum Finding {
     Same,
     /// The slot has accepted a lower ballot than the leader's slot, and would accept the leader's ballot.
     Behind,
-    /// The slot has accepted a higher ballot than the leader's slot or a value other than the deletion, or has promised
-    /// a higher ballot. The deletion must be proposed again.
+    /// The deletion must be proposed again. The slot has promised or accepted a ballot above the leader's accepted ballot, or has
+    /// accepted a value other than the deletion.
     Ahead,
     /// The row has a different tombstone, is not deleted, or is being written.
     Other,

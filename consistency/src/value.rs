@@ -120,7 +120,8 @@ pub enum State {
     Siblings(Siblings),
 }
 
-/// Follows the etag of an expired row. For a register, the result sorts above that version and below every later one.
+/// The byte that is appended to the etag of an expired row. For a register, the result sorts above the unexpired version and below
+/// every later version.
 const EXPIRED: u8 = 1;
 
 /// Flags in the encoding of an element. `HAS_EXPIRIES` exists from stored format 3 on.
@@ -215,7 +216,7 @@ impl State {
         }
     }
 
-    /// Whether merging this into `other` would change it.
+    /// Whether merging this state into `other` would change `other`.
     pub fn beyond(&self, other: Option<&State>) -> bool {
         match other {
             None => true,
@@ -289,8 +290,8 @@ impl State {
         }
     }
 
-    /// A digest of the canonical encoding. It omits removed adds and the earlier runs of an expiring counter, because a replica
-    /// that has collected the row's tombstone no longer has them.
+    /// A digest of the canonical encoding. It omits a set element's removed adds and a counter's updates from before its last run (see
+    /// `value/expiring/counter.rs`), because a replica that has collected the row's tombstone no longer has them.
     pub fn digest(&self) -> u128 {
         let live = match self {
             State::Element(element) => State::Element(element.live()).to_record(),
@@ -302,7 +303,8 @@ impl State {
         xxhash_rust::xxh3::xxh3_128(&live)
     }
 
-    /// A register's bytes, expired or not, or the only value of siblings; `None` when deleted or of another type.
+    /// A register's bytes, even if they have expired. For siblings, the value if there is exactly one. `None` for a deleted row and for
+    /// other types.
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {
             State::Register(register) => register.val.value.as_ref(),
@@ -411,8 +413,8 @@ impl Element {
         }
     }
 
-    /// A strong add to an element that has reached the highest strong version. The add is named like an entry of a log that no node
-    /// writes, because such names have 64 bits.
+    /// The change for a strong add after the element has reached the highest strong version. The add gets a dot from a log that no node
+    /// writes, because a dot has a 64-bit sequence number.
     pub(crate) fn added_after_last_version(&self) -> Element {
         let origin = Ballot::ZERO.origin;
         let seq = self.adds.get(&origin).max(self.removed.get(&origin));
@@ -422,7 +424,7 @@ impl Element {
         })
     }
 
-    /// A remove of every add that `self` holds.
+    /// The change that removes every add in `self`.
     pub fn remove_observed(&self) -> Element {
         let mut removed = self.removed.clone();
         removed.merge(self.adds.clone());
@@ -445,7 +447,7 @@ impl Element {
         }
     }
 
-    /// The same without live adds that are `known`.
+    /// Returns the element without the live adds whose dots `known` selects.
     #[must_use]
     pub fn without(mut self, known: impl Fn(Dot) -> bool) -> Element {
         let dots = &mut self.adds.dots;
@@ -459,7 +461,7 @@ impl Element {
         self
     }
 
-    /// Whether all removed adds were made by log entries that are `known`.
+    /// Whether every removed add came from a log entry whose dot `known` selects.
     pub fn removed_are(&self, known: impl Fn(Dot) -> bool) -> bool {
         self.removed_strong == 0 && dots(&self.removed).all(known)
     }

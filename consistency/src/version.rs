@@ -17,7 +17,7 @@ use crate::key::NodeId;
 pub struct Origin {
     /// The node.
     pub node: NodeId,
-    /// Random; zero is never used.
+    /// A random number that is never zero.
     pub incarnation: u32,
 }
 
@@ -36,9 +36,9 @@ pub struct Dot {
 /// The ID of one attempt on a row's strong register. Ballots are ordered by `n`, and then by proposer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Ballot {
-    /// Rises with every attempt; 0 only in [`Ballot::ZERO`].
+    /// The ballot number, which increases with every attempt. It is 0 only in [`Ballot::ZERO`].
     pub n: u64,
-    /// The proposer; its incarnation makes ballots unique over restarts that lost data.
+    /// The proposer. Its incarnation keeps ballots unique even if the node loses its data.
     pub origin: Origin,
 }
 
@@ -52,7 +52,7 @@ impl Ballot {
         },
     };
 
-    /// The same proposer's next ballot after this one. A clock that ticks twice in one step reserves both.
+    /// The same proposer's next ballot. The proposer ticks its clock twice in one step, so that neither ballot is issued again.
     pub fn following(self) -> Ballot {
         Ballot {
             n: self.n + 1,
@@ -126,7 +126,7 @@ pub const STAMP_BYTES: usize = 29;
 /// The epoch of a shard's voters: votes of different epochs never count together.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Default)]
 pub struct ShardEpoch {
-    /// Rises with every change of voters.
+    /// The epoch number, which increases with every change of voters.
     pub n: u64,
     /// The node that proposed the epoch. It breaks ties between two proposals of the same `n`.
     pub proposer: u16,

@@ -11,7 +11,7 @@ use crate::mutants::{Mutant, Rules};
 use crate::record::Change;
 use crate::version::{Ballot, Stamp};
 
-/// The version in a change, if the change marks it as chosen.
+/// Returns the version that a change writes, or `None` if the change is not marked as chosen.
 pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
     let is_chosen = change.chosen > Ballot::ZERO || rules.broken(Mutant::UnchosenTold);
     change.state.stamp().copied().filter(|_| is_chosen)

@@ -25,8 +25,8 @@ const ROWS: u8 = 1;
 /// A reader's position in a change stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// The reader has received every entry at or below these timestamps, and none above them. Includes the rebalancing
-    /// stage at that time.
+    /// The reader has received every entry at or below these timestamps, and none above them. The context also records the rebalancing
+    /// stage in which the cursor was issued.
     pub times: Context,
     /// While the stream reports existing rows, the reader has received the rows before this storage key.
     pub place: Option<Bytes>,
@@ -57,7 +57,7 @@ impl Cursor {
         Cursor::now(resolved).with_rows()
     }
 
-    /// The same timestamps, for a stream that starts with the existing rows.
+    /// Returns a cursor with the same timestamps whose stream starts with the existing rows.
     #[must_use]
     pub fn with_rows(self) -> Cursor {
         let place = Some(Bytes::new());
@@ -90,16 +90,18 @@ impl Cursor {
         has_all || resolved.rules.broken(Mutant::ResumesUncovered)
     }
 
-    /// If the cursor was issued before the replica's store began empty, returns the time at which the store's history begins. The
-    /// logs do not show that entries are missing in that case, so call this before [`read`](super::read) on every cursor that a
-    /// client sends. A cursor without timestamps stands for the start of the history and is always valid.
+    /// Detects a cursor that is older than this replica's store, for example after the node restarted on an empty disk. For such a
+    /// cursor, returns the time at which the store's history begins.
+    ///
+    /// The logs cannot show that entries from before that time are missing, so check every cursor from a client before calling
+    /// [`read`](super::read). A cursor without timestamps means the start of the history, and is always valid.
     pub fn predates_store(&self, resolved: &Resolved) -> Option<Hlc> {
         let newest = self.times.newest();
         (Hlc::ZERO < newest && newest < resolved.horizon).then_some(resolved.horizon)
     }
 
-    /// Limits the cursor to the replica's resolved timestamps. Otherwise, the replica could report a version as current
-    /// that the reader has seen replaced, and never report the newer version again.
+    /// Limits the cursor to the replica's resolved timestamps. Otherwise, a lagging replica could report an old version as current
+    /// after the reader has received a newer version. The newer version would never be reported again.
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
@@ -116,8 +118,8 @@ impl Cursor {
         cursor
     }
 
-    /// The empty page up to the resolved timestamps. They must cover the cursor, and there must be [no
-    /// entry](Resolved::has_news) in between.
+    /// Returns an empty page that advances the cursor to the resolved timestamps. The cursor must not be ahead of them, and there must
+    /// be [no entry](Resolved::has_news) in between.
     pub fn without_news(&self, resolved: &Resolved) -> Page {
         let mut page = Page::empty(Cursor::now(resolved));
         page.lost = self.losses_until(&page.cursor, resolved);
@@ -148,7 +150,8 @@ impl Cursor {
             to,
         };
         let gaps = resolved.gaps.iter().copied().filter(is_passed);
-        // A cursor from an earlier stage may have passed lost writes of a node that no longer holds these shards.
+        // If rebalancing has advanced since the cursor was issued, the reader may have received lost writes from a node that no longer
+        // holds these shards.
         let has_moved = self.times.stage() < next.times.stage()
             && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
         let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));

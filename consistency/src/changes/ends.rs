@@ -1,7 +1,7 @@
 //! Reports the expiry of values, which the code calls *ends*.
 //!
-//! An expiry has no log entry. A read reports it when the newest timestamp of the cursor passes the expiry time, if the
-//! row still has that version and the reader has received it. A version that has already expired when its entry is read
+//! An expiry has no log entry. A read reports the expiry when the cursor's newest timestamp passes the expiry time. The row must still
+//! have the expiring version, and the reader must have received that version. A version that has already expired when its entry is read
 //! is reported directly as an expiry.
 //!
 //! The store has no index by expiry time. The caller that follows a keyspace scans its rows once, and keeps the index
@@ -183,7 +183,7 @@ mod tests {
     use crate::key::KeyspaceId;
 
     #[test]
-    fn index_of_expiries_rejects_only_rows_beyond_its_limit() {
+    fn expiry_index_rejects_new_rows_only_when_it_is_full() {
         let row = |it: usize| Row::new(KeyspaceId(0), 1, &it.to_be_bytes(), b"", None).unwrap();
         let mut ends = Ends::default();
         for number in 0..ENDS_MAX {

@@ -18,8 +18,8 @@ impl Resolved {
         let mut resolved = self.clone();
         resolved.times = Context::new();
         for (region, time) in until.iter() {
-            // No entries are missing from a region that does not write these shards. A node that starts to write them
-            // has first advanced its clock past this moment.
+            // If a region does not write these shards, none of its entries are missing here. Before a node starts to write the shards,
+            // it advances its clock past `self.moment`.
             let most = match self.writers.contains(&region) {
                 true => self.times.get(region),
                 false => self.moment,
@@ -76,7 +76,7 @@ pub fn join(pages: Vec<Page>, rules: Rules) -> Result<Page, Context> {
             }
         }
     }
-    // A later page reports the rows from the combined scan position on.
+    // Drop the existing rows at or beyond the combined scan position. A later page reports them.
     let place = joined.cursor.place.as_ref();
     let is_reported =
         |it: &RowChange| it.kind != Kind::Row || place.is_none_or(|at| it.row.as_bytes() < at);

@@ -53,7 +53,7 @@ impl LogReader {
     /// retained entry and returns the time from which the log is complete.
     pub(super) fn enter(&mut self, store: &dyn Reader, above: Hlc) -> Result<Option<Hlc>, Damaged> {
         let (begin, mut missing) = history_begin(store, self.shard, self.origin)?;
-        // Readers are usually near the end, so search backward from there in growing steps until one passes the target.
+        // Readers are usually near the end of the log, so search backward from the end in growing steps, and then bisect.
         let (mut low, mut high, mut step) = (begin, self.end.0, 1);
         let mut clock_high = self.end.1;
         while high > low + 1 {

@@ -21,8 +21,8 @@ use crate::version::Stamp;
 type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
 
 impl ChangeReader<'_> {
-    /// Whether an entry up to the cursor may contain this version. No entry is older than the version, because a node
-    /// that logs a value has advanced its clock past the value's timestamp.
+    /// Whether an entry at or below the cursor may contain this version. Such an entry cannot be older than the version, because a node
+    /// advances its clock past a value's timestamp before it logs the value.
     pub(super) fn may_be_repeat(&self, version: &Stamp) -> bool {
         let newest = self.from.times.newest();
         if self.resolved.rules.broken(Mutant::EqualClockIsNews) {
@@ -31,7 +31,8 @@ impl ChangeReader<'_> {
         version.hlc <= newest
     }
 
-    /// Whether `version` is a repeat for a reader that has passed `change`, in an entry with the timestamp `logged`.
+    /// Whether reporting `version` would be a repeat for a reader that has already received `change`. `logged` is the timestamp of the
+    /// entry that contains `change`.
     fn makes_repeat(&self, change: &Change, logged: Hlc, version: &Stamp) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {

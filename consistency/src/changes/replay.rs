@@ -20,8 +20,8 @@ use crate::record::{Change, Record};
 use crate::request::Found;
 use crate::value::State;
 
-/// A write that is logged within this time after a row was deleted or expired cannot follow the collection of the row's
-/// tombstone. Half of the minimum age of a collected tombstone leaves an ample margin for clock skew.
+/// For this long after a row is deleted or expires, its tombstone certainly still exists, in milliseconds. The value is half of the
+/// minimum age for collection, which leaves an ample margin for clock skew.
 const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
 
 /// The change of one row in a log entry.
@@ -86,8 +86,8 @@ fn collected_before(
     if forgotten == Hlc::ZERO {
         return Ok(Hlc::ZERO);
     }
-    // A write from a region that was cut off can lose to an old tombstone. That tombstone is then still stored, or the row is
-    // absent although the write is too recent to have been collected.
+    // Detect a write that lost to an old tombstone, as a write from an isolated region can. Either the tombstone is still stored, or
+    // the row is absent although the write is too recent to have been collected.
     let has_lost = match stored()? {
         Some(record) => record.ends().is_some_and(|ended| ended <= forgotten),
         None => retired < logged,
@@ -162,7 +162,7 @@ impl RowState {
         if self.was_collected_before(change) {
             *self = RowState::from_change(change);
         } else if self.state.merge(&change.state) {
-            // This can move the time back: a full backup may hold a later write, which the replay will reach again.
+            // This can move `changed` back, because a full backup may contain a later write. The replay reaches that write again.
             self.changed = change.logged;
             self.replayed = self.replayed.max(change.logged);
         }
@@ -171,7 +171,8 @@ impl RowState {
     fn was_collected_before(&self, change: &LoggedChange) -> bool {
         let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
         let ended = self.changed.max(self.state.expires_at());
-        // A removed element has no timestamp in a full backup, so it may be recent. An add that it has removed can be logged again.
+        // A full backup does not record when a set element was removed, so the removal may be recent. An add that the removal canceled
+        // can be logged again, and must not bring the element back.
         let is_repeated_add = || {
             matches!(&change.state, State::Element(it) if it.strong_add_before(self.replayed))
                 && !change.state.beyond(Some(&self.state))
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn change_reports_only_a_collection_that_can_have_preceded_it() {
+    fn logged_change_reports_only_a_tombstone_collection_that_may_have_preceded_it() {
         const LOGGED_MS: u64 = 900_000;
         let record = |ms: u64, value: Option<&'static str>| {
             let mut touched = Context::new();

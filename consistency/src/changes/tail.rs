@@ -48,14 +48,14 @@ fn size(page: &Page) -> usize {
     page.changes.iter().map(RowChange::size).sum()
 }
 
-/// A number that increases from page to page.
+/// Maps a position to a number that increases from page to page.
 fn rank(times: &Context) -> u128 {
     let clocks = times.iter().map(|(_, it)| u128::from(it.0));
     clocks.sum::<u128>() + u128::from(times.stage())
 }
 
 impl Filter {
-    /// Passes the rows of all shards that the node reads.
+    /// Creates a filter that selects all rows of the shards that the node reads.
     pub fn all(resolved: &Resolved) -> Filter {
         Filter {
             shards: resolved.shards.clone(),
@@ -65,8 +65,8 @@ impl Filter {
 }
 
 impl Cursor {
-    /// Returns the page up to the resolved timestamps if it can be built without reading the store, because no entry and no expiry
-    /// lies before them. The cursor must be [covered](Cursor::is_covered) and must not be reading rows.
+    /// Returns an empty page up to the resolved timestamps, without reading the store. Returns `None` if an entry or an expiry lies in
+    /// between. The cursor must be [covered](Cursor::is_covered) and must not be reading rows.
     pub fn skip_to(&self, resolved: &Resolved, ends: Option<&Ends>) -> Option<Page> {
         let next_end = ends.and_then(|it| it.next_after(self.times.newest()));
         let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest())

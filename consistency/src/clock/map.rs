@@ -5,7 +5,7 @@
 
 use super::Hlc;
 
-/// The keys that fit without an allocation. More would enlarge every request, reply and error.
+/// The number of keys that fit without an allocation. A higher number would enlarge every request, reply and error.
 const INLINE_KEYS: usize = 3;
 
 /// One clock value for each of a few regions or nodes, in the order of the keys.

@@ -26,7 +26,7 @@ const OMITTED_FIELDS: [(&str, &str); 7] = [
     // `Configuration` encodes these two.
     ("Moves", "absences"),
     ("Topology", "former"),
-    // These describe the running process and are reset at startup.
+    // These fields describe the running process, and are reset at startup.
     ("ClosedTimestamps", "due"),
     ("Origins", "is_fresh"),
     ("RowCopy", "from"),
@@ -96,7 +96,7 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         "counter item" => out.u8(random.below(4) as u8),
         // The tag of a page.
         "transfer message" if roll < 50 => out.u8(0x80),
-        // In a list, 256 marks the moment of a context or a read-only region.
+        // In a list of regions, the number 256 introduces a context's moment or a read-only region.
         "number" if roll < 25 => out.number(256),
         // The first byte of an enum selects the variant.
         _ if is_first && roll < 50 => out.number(random.below(11)),

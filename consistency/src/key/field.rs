@@ -14,7 +14,7 @@ use super::{escape, escaped, unescape};
 /// The type of a map field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum FieldType {
-    /// Bytes; the greatest stamp wins.
+    /// A byte string. The write with the highest stamp wins.
     Register,
     /// A sum of increments and decrements.
     Counter,

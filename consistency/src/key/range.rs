@@ -34,7 +34,7 @@ impl Order {
         }
     }
 
-    /// Yields ascending items in this order.
+    /// Yields the items of an ascending iterator in this order.
     pub fn arrange<I: DoubleEndedIterator>(self, mut items: I) -> impl Iterator<Item = I::Item> {
         std::iter::from_fn(move || match self {
             Order::Ascending => items.next(),
@@ -98,7 +98,8 @@ impl KeyRange {
         })
     }
 
-    /// The keys with a prefix. Every prefix here includes the end of a partition key, so its range has an end.
+    /// The range of all keys that start with `prefix`. The prefix always contains the terminator of a partition key, so the range has
+    /// an upper bound.
     fn prefixed(prefix: Bytes) -> KeyRange {
         let end = prefix_end(&prefix).unwrap_or_default();
         KeyRange::new(prefix, end)
@@ -146,7 +147,7 @@ impl KeyRange {
     }
 }
 
-/// The keys in which the escaped `part` follows `base`.
+/// The range of keys that start with `base` followed by the escaped `part`.
 fn escaped_part(base: &[u8], part: &[u8]) -> KeyRange {
     let mut prefix = BytesMut::from(base);
     escape(&mut prefix, part);

@@ -18,7 +18,7 @@ pub struct Readmit {
     pub shard: ShardId,
     /// The epoch in which the sender will vote. The receiver adopts it before it responds.
     pub epoch: ShardEpoch,
-    /// A ballot of the sender. A receiver in the same region promises it for their next roster.
+    /// A ballot of the sender. A receiver in the same region promises this ballot for the next roster of their replica set.
     pub ballot: Ballot,
     /// The request is for the slots after this storage key.
     pub after: Bytes,
@@ -46,7 +46,8 @@ pub struct Handover {
 pub struct HandoverRest {
     /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
     pub logs: Vec<Prefix>,
-    /// The entries of those logs that the voter has, that the node lacks, and that are not known to be committed.
+    /// The entries of those logs that the voter has stored but does not know to be committed. Entries that the node already has are
+    /// omitted.
     pub tails: Vec<Run>,
     /// The voter has everything that the node wrote up to this time.
     pub safe: Hlc,

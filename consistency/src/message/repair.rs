@@ -12,8 +12,8 @@ use crate::key::{KeyspaceId, Row, ShardId};
 use crate::sketch::{Secret, Symbols};
 use crate::version::{Origin, Seq};
 
-/// A message of the repair protocol. The messages of a comparison carry its number, one of a few that its leader
-/// reuses.
+/// A message of the repair protocol. Each message of a comparison carries the comparison's number. The replica that leads comparisons
+/// reuses a few numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Repair {
     /// Starts a comparison of some shards. The response contains the first symbols of a sketch.
@@ -49,16 +49,16 @@ pub enum Repair {
     More {
         /// The number of the comparison.
         number: u64,
-        /// The index of the first one.
+        /// The index of the first requested symbol.
         first: u32,
-        /// The index after the last one.
+        /// The index after the last requested symbol.
         end: u32,
     },
     /// Requests the rows with these hashes.
     Send {
         /// The number of the comparison.
         number: u64,
-        /// The first halves of the hashes, which occasionally match an additional row. `None` requests all rows,
+        /// The upper 32 bits of each row's hash. Such a short hash occasionally matches an additional row. `None` requests all rows,
         /// because too many differ.
         rows: Option<Vec<u32>>,
     },
@@ -66,7 +66,7 @@ pub enum Repair {
     Rows {
         /// The number of the comparison.
         number: u64,
-        /// The rows, each with the time up to which the sender had retired tombstones in its shard, and its stored
+        /// Each row with two values: the time up to which the sender has retired tombstones in the row's shard, and the row's stored
         /// record.
         rows: Vec<(Row, (Hlc, Bytes))>,
         /// Whether these are the last rows.

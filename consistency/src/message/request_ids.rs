@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hot_row_keeps_its_base_while_other_rows_are_evicted() {
+    fn request_ids_of_a_hot_row_stay_cached_while_other_rows_are_evicted() {
         let mut encoder = RequestIdEncoder::new(1000);
         let mut decoder = RequestIdDecoder::default();
         let mut send = |sent: Message| {

@@ -73,7 +73,7 @@ impl Tail {
         named.map_or(0, |it| it.1)
     }
 
-    /// Extends each log to the higher of its two ends.
+    /// Extends each log to its end in `other`, if that end is higher.
     pub fn lengthen(&mut self, other: &Tail) {
         self.term = self.term.max(other.term);
         for (origin, end) in &other.ends {

@@ -21,15 +21,15 @@ pub enum Votes {
     Ballots,
     /// The ballots and the values.
     Values,
-    /// Like `Values`, but a value's state is replaced by its digest if it equals the sender's row. The requester has
-    /// already copied the rows.
+    /// Like `Values`, but if a value's state equals the sender's row, only a digest of the state is sent. The requester has already
+    /// copied the rows.
     BareValues,
 }
 
 /// The purpose of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Need {
-    /// The requester is completing a stage of a move. Voters respond once they have completed their part of the stage.
+    /// The requester is completing a rebalancing stage. Voters respond once they have completed their part of the stage.
     Stage,
     /// The requester has lost data, and needs the rows to serve the shard again. All replicas respond.
     Rows,
@@ -42,7 +42,7 @@ pub enum Need {
 pub struct Rejoin {
     /// The epoch in which the sender will vote. The receiver adopts it before it responds.
     pub epoch: ShardEpoch,
-    /// A ballot of the sender. A receiver in the same region promises it for their next roster.
+    /// A ballot of the sender. A receiver in the same region promises this ballot for the next roster of their replica set.
     pub ballot: Ballot,
     /// The sender's positions in its own logs.
     pub logs: Vec<Prefix>,
@@ -53,7 +53,8 @@ pub struct Rejoin {
 pub struct Remains {
     /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
     pub logs: Vec<Prefix>,
-    /// The entries of those logs that the voter has, that the node lacks, and that are not known to be committed.
+    /// The entries of those logs that the voter has stored but does not know to be committed. Entries that the node already has are
+    /// omitted.
     pub tails: Vec<Run>,
     /// The voter has everything that the node wrote up to this time.
     pub closed: Hlc,
@@ -93,16 +94,16 @@ pub struct Voted {
     pub bare: Option<u128>,
 }
 
-/// The start numbers and store sequences that a node has seen from a peer.
+/// The start numbers and store sequences that a node has seen from a peer. A peer's start number increases with each restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
-    /// Messages of starts before this one are dropped.
+    /// Messages with a lower start number are dropped.
     pub fence: u64,
-    /// The newest start seen. Its store sequences are tracked separately from those of earlier starts.
+    /// The highest start number seen. Store sequences from this start are tracked separately from those of earlier starts.
     pub start: u64,
-    /// The highest store sequence seen in starts before that one.
+    /// The highest store sequence seen with a start number below `start`.
     pub before: u64,
-    /// The highest store sequence seen at all.
+    /// The highest store sequence seen with any start number.
     pub sequence: u64,
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Voters;
 
 impl Voters {
-    /// The same nodes, but with the quorums of a subset.
+    /// Returns the same voters, except that any quorum of `some` counts as a quorum.
     pub(crate) fn with_quorums_of(&self, some: &Voters) -> Voters {
         Voters {
             joint: Some(Arc::new([some.clone(), some.clone()])),

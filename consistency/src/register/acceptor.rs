@@ -88,8 +88,8 @@ impl<V: PartialEq> Acceptor<V> {
         Ok(true)
     }
 
-    /// Promises the next ballot of the accepted value's proposer, and returns whether that ballot is now promised.
-    /// Fails if another ballot above the accepted one was promised in the meantime.
+    /// Promises the ballot `next`, which the proposer of the accepted value will use for its next write. Returns whether `next` is now
+    /// promised. The promise is not given if another ballot above the accepted ballot was promised in the meantime.
     ///
     /// Only an acceptor that has accepted the value gives this promise, so the promise does not need to report a value.
     pub fn promise_along(&mut self, next: Ballot, rules: Rules) -> bool {

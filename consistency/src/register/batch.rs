@@ -30,9 +30,9 @@ pub struct Batch {
     pub oldest: u64,
     /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// The proposer's eventual state of the row, unless a chosen value contains it. The proposer's sessions rely on
-    /// this state, and the proposer may not be in the quorum. `None` if the batch is sent with the proposer's promise,
-    /// which reports the state.
+    /// The proposer's eventual state of the row. The proposer's sessions rely on this state, and the proposer may not be in the quorum.
+    /// `None` if a chosen value already contains the state, or if the batch travels with the proposer's promise, which reports the
+    /// state.
     pub eventual: Option<Eventual>,
 }
 
@@ -47,7 +47,7 @@ pub struct Executed {
     pub value: Arc<StrongValue>,
     /// The outcome of each operation, which is valid once the value is chosen.
     pub outcomes: Vec<Outcome>,
-    /// Whether eventual state was absorbed that the newest accepted value lacked.
+    /// Whether the proposal absorbed eventual writes that the newest accepted value lacked.
     pub absorbed: bool,
     /// Whether a retried request received its recorded outcome.
     pub recalled: bool,

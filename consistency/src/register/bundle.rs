@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_bundle_only_gets_smaller() {
+    fn a_full_bundle_rejects_growth_but_can_shrink() {
         let large = |bytes: usize| (Bytes::from("a"), Some(Bytes::from(vec![7; bytes])));
         let full = Bundle::default()
             .written(&[large(BUNDLE_BYTES_MAX - 1)])

@@ -30,7 +30,7 @@ fn strong_version(etag: &[u8]) -> Option<u64> {
     }
 }
 
-/// Whether an eventual read that follows a failed condition can stand in for a strong read.
+/// Whether an eventual read can replace a strong read when a failed compare-and-set reports the current value.
 ///
 /// `failed` is the etag that the condition found, and `read` is the etag of the read. The read is linearizable if it shows the
 /// same version, or a later strong write: replicas show only chosen values, so that write took effect between the failure and

@@ -26,11 +26,11 @@ use crate::version::Ballot;
 /// The first bytes of a head.
 const HEAD_PREFIX: [u8; 3] = [FORMAT, 0x80, 0];
 
-/// The last byte of the key of a slot's first page. Pages sort after the head, so a deletion in key order never leaves a head
+/// The last byte in the storage key of a slot's first page. Pages sort after the head, so a deletion in key order never leaves a head
 /// without its pages.
 const FIRST_PAGE: u8 = 0x80;
 
-/// The number of key bytes from [`FIRST_PAGE`] on.
+/// The maximum number of pages: one for each byte value from [`FIRST_PAGE`] to `0xff`.
 const PAGES_MAX: u8 = 128;
 
 /// Describes the pages of an accepted value.

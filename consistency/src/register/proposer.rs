@@ -17,27 +17,27 @@ use crate::version::Ballot;
 /// A replica's eventual state of a row, with the context that a read of it returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Eventual {
-    /// The state.
+    /// The row's state.
     pub state: State,
-    /// Its context.
+    /// The session context that a read of the state returns.
     pub context: Context,
 }
 
 /// One acceptor's response to a prepare request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Promise {
-    /// The ballot of its accepted value.
+    /// The ballot of the acceptor's accepted value.
     pub accepted: Ballot,
-    /// That value.
+    /// The accepted value.
     pub value: Option<Arc<StrongValue>>,
-    /// Its eventual state, if that contains writes that the accepted value lacks.
+    /// The acceptor's eventual state, if it contains writes that the accepted value lacks.
     pub eventual: Option<Eventual>,
 }
 
 /// The prepare phase of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attempt {
-    /// The ballot; never used again.
+    /// The attempt's ballot, which no other attempt uses.
     pub ballot: Ballot,
     tally: Tally,
     /// The merged promises so far.
@@ -50,9 +50,9 @@ pub struct Attempt {
 pub struct Base {
     /// The newest accepted value, with every reported eventual state absorbed.
     pub value: StrongValue,
-    /// Its ballot.
+    /// The ballot of the newest accepted value.
     pub accepted: Ballot,
-    /// Whether eventual state was absorbed that the value lacked.
+    /// Whether the base absorbed eventual writes that the accepted value lacked.
     pub absorbed: bool,
     /// Whether all promises reported the same accepted ballot.
     pub settled: bool,

@@ -29,13 +29,13 @@ use crate::version::Ballot;
 /// One acceptor's response to a strong read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadAnswer {
-    /// The ballot of its accepted value.
+    /// The ballot of the acceptor's accepted value.
     pub accepted: Ballot,
-    /// The newest ballot that it knows to be chosen, from an applied log entry.
+    /// The newest ballot that the acceptor knows to be chosen, from an applied log entry.
     pub chosen: Ballot,
     /// The accepted value.
     pub value: Option<Arc<StrongValue>>,
-    /// Its eventual state, if that contains writes that the accepted value lacks.
+    /// The acceptor's eventual state, if it contains writes that the accepted value lacks.
     pub eventual: Option<Eventual>,
 }
 

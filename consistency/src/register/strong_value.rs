@@ -102,7 +102,7 @@ pub enum Action {
 pub enum Expect {
     /// No value.
     Absent,
-    /// The version of this etag.
+    /// The version that this etag identifies.
     Etag(Bytes),
     /// These bytes.
     Value(Bytes),
@@ -140,11 +140,11 @@ pub enum Outcome {
     },
     /// The request ID is too old to be recorded, so the request may have taken effect earlier.
     Unknown,
-    /// It would overflow a counter or the strong version; not applied.
+    /// The operation was not applied, because it would overflow a counter or the strong version.
     Overflow,
-    /// The row would hold too many siblings; not applied.
+    /// The operation was not applied, because the row would hold too many siblings.
     TooManySiblings,
-    /// The bundle would be too large; not applied.
+    /// The operation was not applied, because the bundle would be too large.
     BundleFull,
 }
 
@@ -163,33 +163,33 @@ pub struct Place {
     /// The number of sessions whose latest request ID the value records. In production, it is
     /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX).
     pub dedup_sessions: usize,
-    /// Rules in force.
+    /// The protocol rules in force. Tests can break one rule with a mutant.
     pub rules: Rules,
 }
 
 impl StrongValue {
-    /// Starts the first value of a chain above the watermark, which is all that remains of any earlier chain of the
-    /// row.
+    /// Starts the row's first value above the shard's watermark. The row may have existed before and been garbage-collected, and the
+    /// watermark is all that remains of its earlier values.
     pub fn begin_above(&mut self, watermark: &Watermark) {
         self.strong_version = self.strong_version.max(watermark.strong_version);
         self.dedup_watermark = self.dedup_watermark.max(watermark.issued);
     }
 
-    /// The watermark that must replace this value if its slot, which has promised the given ballot, is dropped.
+    /// The watermark that must replace this value if its slot is dropped. `promised` is the slot's promised ballot.
     pub fn watermark(&self, promised: Ballot) -> Watermark {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         let behind = |remembered: &Remembered| Hlc(remembered.id.issued.0 + 1);
         let issued = self.dedup.iter().map(behind).max();
         Watermark {
             ballot: promised,
-            // Only the versions that the state contains must never be used again. A busy counter has none, and must not exhaust
-            // the versions of its shard's new rows.
+            // Only the versions that appear in the state must never be reused. A counter's state contains no versions, so cap its
+            // contribution. Otherwise a busy counter could use up the versions of all new rows in its shard.
             strong_version: self.strong_version.min(COLLECTED_VERSION_MAX).max(state),
             issued: self.dedup_watermark.max(issued.unwrap_or(Hlc::ZERO)),
         }
     }
 
-    /// The name that version 0.1.0 had for [`Self::watermark`].
+    /// The name of [`Self::watermark`] in version 0.1.0.
     #[doc(hidden)]
     pub fn floor(&self, promised: Ballot) -> Watermark {
         self.watermark(promised)
@@ -297,7 +297,7 @@ impl StrongValue {
         let outcomes: Vec<Outcome> = (first..)
             .zip(operations)
             .map(|(index, operation)| {
-                // Only the record of its batch protects a write that has no request ID.
+                // For a write without a request ID, only the record of its batch prevents a second application.
                 let is_unprotected =
                     operation.request.is_none() && operation.action != Action::Read;
                 match may_be_repeated && is_unprotected {

@@ -19,7 +19,7 @@ use crate::version::Ballot;
 pub struct Watermark {
     /// No ballot at or below this one can be promised or accepted.
     pub ballot: Ballot,
-    /// Strong writes are numbered above this.
+    /// New strong writes get versions above this number.
     pub strong_version: u32,
     /// Requests issued before this time have an unknown outcome.
     pub issued: Hlc,

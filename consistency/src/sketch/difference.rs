@@ -10,7 +10,7 @@ use crate::limits::SKETCH_SYMBOLS_MAX;
 /// The items in which two sets differ, in ascending order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Differing {
-    /// The items that only the local set has, which is the set that was subtracted.
+    /// The items that are only in the local set, whose symbols were subtracted.
     pub here: Vec<Item>,
     /// The items that only the remote set has.
     pub there: Vec<Item>,
@@ -55,7 +55,7 @@ struct DecodedItem {
 /// items, or 40 MB. It typically needs about 110 bytes per differing item.
 #[derive(Clone, Debug, Default)]
 pub struct Difference {
-    /// The total of the whole difference. `undecoded` is the total of the items that are not decoded yet.
+    /// The [total](Symbols::total) of the whole difference. `undecoded` is the total of the items that are not decoded yet.
     total: u64,
     undecoded: u64,
     /// The received symbols, without the decoded items.
@@ -144,8 +144,8 @@ impl Difference {
 
     /// Records a decoded item, and removes it from all symbols.
     fn remove_item(&mut self, item: Item, count: u8) -> Result<(), Undecodable> {
-        // Each symbol yields at most one item. A false item is decoded twice, the second time with the opposite sign.
-        // Damaged symbols could add and remove the same item forever.
+        // Each symbol yields at most one item, and a falsely decoded item is decoded a second time with the opposite sign. More items
+        // than that mean that damaged symbols are adding and removing the same item in a loop.
         if self.found.len() >= 2 * self.symbols.len() {
             return Err(Undecodable::Damaged);
         }

@@ -126,7 +126,7 @@ impl Item {
         self.0
     }
 
-    /// The 48 bits that all states of its row share.
+    /// The 48-bit hash of the row, which is the same for all states of the row.
     pub fn row(self) -> u64 {
         (self.0 >> (HALF_BITS + CHECK_BITS)) as u64
     }
@@ -201,7 +201,7 @@ impl SymbolIndexes {
     }
 }
 
-/// Every bit of the result depends on every bit of the number.
+/// Mixes the bits of a number, so that every output bit depends on every input bit.
 fn mixed(mut number: u64) -> u64 {
     number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -18,9 +18,9 @@ pub(super) struct Symbol {
     sum: u128,
     /// The number of items, modulo 256. In a difference, the number of remote items minus the number of local items.
     ///
-    /// The count shows whether the symbol may hold a single item, and from which side. Eight bits are enough for that,
-    /// and take one byte on the wire. The deviation from the expected count would take two bytes in the first symbols
-    /// of a large set.
+    /// The count shows whether the symbol may hold a single item, and from which side. Eight bits are enough for that, and take one
+    /// byte on the wire. Sending the deviation from the expected count instead would take two bytes in the first symbols of a large
+    /// set.
     count: u8,
 }
 
@@ -43,12 +43,12 @@ impl Symbol {
     }
 }
 
-/// Some consecutive symbols of a set of items, and its total.
+/// A range of consecutive symbols of a set of items, and the set's [total](Symbols::total).
 ///
 /// Each item must be added only once, because an item that is added twice cancels out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Symbols {
-    /// The index of the first one.
+    /// The index of the first symbol.
     first: u32,
     total: u64,
     symbols: Vec<Symbol>,
@@ -65,13 +65,13 @@ impl Symbols {
         }
     }
 
-    /// Creates the symbols of the empty set that a replica updates with every write.
+    /// Creates the symbols that a replica maintains with every write, for an empty set.
     pub fn kept() -> Symbols {
         Symbols::new(0..SKETCH_KEPT_SYMBOLS)
     }
 
-    /// Creates the empty symbols that follow these, three times as many as the stream has so far. The caller must add
-    /// the items of the same set again. The result has no symbols once the stream has reached [`SKETCH_SYMBOLS_MAX`].
+    /// Creates empty symbols for the next range of indexes, which makes the stream four times as long. The caller must add the items of
+    /// the same set again. The result has no symbols once the stream has reached [`SKETCH_SYMBOLS_MAX`].
     pub fn following(&self) -> Symbols {
         let end = self.range().end;
         Symbols::new(end..end.saturating_mul(PASS_TIMES))

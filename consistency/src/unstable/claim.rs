@@ -33,7 +33,8 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::ClockRefused { .. }
         // This step read the conflicting ballot from the store.
         | Message::Nack { .. } => Claim::Nothing,
-        // These name the write that they depend on, and usually leave early for that reason. Otherwise it may be any write.
+        // These messages name the write that they depend on, and leave early once that write is durable. Otherwise they wait for all
+        // earlier writes.
         Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Claim::Stored,
         // A relayed message depends only on the store of its original sender.
         Message::Relayed(_) => Claim::Nothing,
@@ -77,7 +78,8 @@ pub(super) fn claim(message: &Message) -> Claim {
     }
 }
 
-/// The reply to a read below level strong claims only the rows that its step read, as for a local client.
+/// Classifies the reply to a forwarded request. The reply to an eventual or session read depends only on the rows that its step read,
+/// like a reply to a local client.
 fn outcome(result: &Result<Reply, Refusal>) -> Claim {
     match result {
         Ok(Reply {
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn register_requests_claim_the_store_and_acceptances_are_votes() {
+    fn strong_requests_wait_for_the_store_and_acceptances_also_wait_for_the_sequence_file() {
         let vote = Vote {
             row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
             epoch: ShardEpoch::default(),
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_weak_read_is_answered_to_a_peer_without_waiting() {
+    fn a_forwarded_reply_skips_the_sync_only_for_an_eventual_or_session_read() {
         let forwarded = |answer, level| {
             let reply = Reply {
                 answer,

@@ -38,7 +38,7 @@ pub struct Clear {
     value_type: ValueType,
     /// The options of all requests.
     template: Request,
-    /// A row of the partition key.
+    /// Any row under the partition key that is being cleared.
     key: Row,
     /// The storage key at which the next listing starts, or `None` after the last page.
     next: Option<Bytes>,
@@ -48,7 +48,7 @@ pub struct Clear {
     deleted: u64,
     /// The number of rows whose deletion has an unknown outcome.
     uncertain: u64,
-    /// The combination of all replies.
+    /// All replies so far, combined into one.
     summary: Option<Reply>,
     rules: Rules,
 }
@@ -108,7 +108,8 @@ impl Clear {
         }
     }
 
-    /// Skips to the [`position`](Clear::position) of an earlier clear. Returns `false` if that is not in the remaining range.
+    /// Skips to the [`position`](Clear::position) at which an earlier clear stopped. Returns `false` if the position is outside the
+    /// remaining range.
     pub fn resume_at(&mut self, position: Bytes) -> bool {
         let is_ahead = self.next.as_ref().is_some_and(|next| *next <= position);
         let is_inside = is_ahead && position < self.end;
@@ -202,7 +203,7 @@ impl Clear {
         self.uncertain
     }
 
-    /// What to report if the clear stops now because of an error.
+    /// Whether the clear has taken effect, for the error that is reported if it stops now.
     pub fn applied(&self) -> Applied {
         let is_unchanged = self.deleted + self.uncertain == 0;
         if is_unchanged || self.rules.broken(Mutant::PartialClearSaysNotApplied) {

@@ -75,7 +75,8 @@ impl EarlyRelease {
     }
 }
 
-/// The store sequence of a batch, and whether the batch's messages and replies must wait until the sequence file has it.
+/// The store sequence of a batch. Also records whether the batch's messages and replies must wait until the sequence file has reached
+/// that sequence.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchSequence {
     sequence: Option<u64>,

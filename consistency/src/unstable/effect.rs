@@ -20,7 +20,7 @@ pub enum Effect {
     StoreSequence {
         /// The sequence.
         sequence: u64,
-        /// Whether this step counted a vote that is among its own writes. If so, the sequence must be synced before any
+        /// Whether this step counted one of this node's votes that the same step wrote. If so, the sequence must be synced before any
         /// message or reply of this step leaves the node.
         counted: bool,
     },
@@ -42,8 +42,8 @@ pub enum Effect {
         /// entry and no vote of its own step. Such a reply must still wait if the step read a pending row.
         waits: bool,
     },
-    /// Once this step's writes are durable, the core never again reads the entries of this log up to `upto`. The store
-    /// may drop them at any time, or keep them. The effect is repeated after every startup.
+    /// Allows the store to drop the entries of this log up to `upto`. Once this step's writes are durable, the core never reads those
+    /// entries again. The store may drop them at any time, or keep them. The effect is repeated after every startup.
     ///
     /// A later effect for the same log replaces an earlier one. When a shard leaves the node, `upto` is 0, because the
     /// shard may return with its history.

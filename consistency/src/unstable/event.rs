@@ -42,9 +42,10 @@ pub enum Event {
     /// Reject forwarded requests from now on, so that peers send them to other replicas. Requests in progress continue, and the replica
     /// still replicates and votes.
     BeginShutdown,
-    /// The caller found the record of a row damaged. The replica fetches the row from a peer.
+    /// The caller found that a row's record is damaged. The replica fetches the row from a peer.
     DamagedRow(Row),
-    /// Replace the sizes of steps, messages and tables. The nodes of a cluster may use different sizes. Only tests send this event.
+    /// Replace the size limits of steps, messages and tables. The nodes of a cluster may use different limits. Only tests send this
+    /// event.
     Resize(Box<BatchSizes>),
     /// Compare all rows with those of every peer now.
     Repair {

@@ -1,7 +1,7 @@
 //! Messages that copy a shard's change history to a new replica: see `replica/membership/transfer/history.rs`.
 //!
-//! On the wire, format 3 has no message of their own for them. They are encoded as a [`Transfer`] with a round number that no other
-//! transfer uses, and their contents take the place of the storage key. Only this file knows that encoding.
+//! Format 3 has no separate wire type for these messages. They are encoded as a [`Transfer`] with a round number that no other transfer
+//! uses, and their contents take the place of the storage key. Only this file knows that encoding.
 
 use bytes::Bytes;
 
@@ -20,14 +20,14 @@ const HISTORY_ROUND: u64 = 0;
 pub enum History {
     /// A new replica requests older entries.
     Request(ShardId, HistoryRequest),
-    /// The reply.
+    /// The reply to a request.
     Page(ShardId, HistoryPage),
 }
 
 /// A request for the entries that precede the requester's change history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryRequest {
-    /// Repeated by the reply.
+    /// The request's number, which the reply repeats.
     pub(crate) round: u64,
     /// The requester does not want entries with this timestamp or an older one.
     pub(crate) since: Hlc,

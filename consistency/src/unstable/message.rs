@@ -31,13 +31,13 @@ pub struct Envelope {
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// The sender's start number, which increases with each restart. Once a peer has answered a start, it drops
-    /// messages from earlier starts.
+    /// The sender's start number, which increases with each restart. Once a peer has answered the sender's startup check, the peer
+    /// drops messages with lower start numbers.
     pub start: u64,
     /// The sender's incarnation.
     pub incarnation: u32,
-    /// The sender's store sequence. While the sender checks for data loss at startup, it is the sequence at its first
-    /// unanswered start.
+    /// The sender's store sequence. While the sender checks for data loss at startup, the field keeps the value from the earliest
+    /// startup that peers have not confirmed.
     ///
     /// The sequence is durable if the message is a vote or a heartbeat, or describes the sender's log. In a message of
     /// the strong register, it is the sequence of the newest write that the message depends on.
@@ -78,7 +78,7 @@ pub enum Message {
     Heartbeat(Heartbeat),
 
     // --- origin logs
-    /// New entries of the sender's own log, pushed.
+    /// Pushes new entries of the sender's own log.
     Append(Append),
     /// Informs the replicas in the sender's region that its log is committed up to this position.
     Committed {
@@ -121,7 +121,7 @@ pub enum Message {
         /// If the receiver's logs no longer contain all missing entries, it sends the page of rows after this storage
         /// key. `None` requests only entries, because the sender is copying rows from another peer.
         after: Option<Bytes>,
-        /// Set only if the sender has lost data. The receiver then also sends rows if it has retired any since this
+        /// Set only if the sender has lost data. The receiver then also sends its rows if it has retired any tombstones since this
         /// time.
         retired: Option<Hlc>,
     },
@@ -236,7 +236,7 @@ pub enum Message {
     Forward {
         /// The request's number, which the reply repeats.
         id: u64,
-        /// The receiver's start number for which the request is intended.
+        /// The start number of the intended receiver, which identifies one run of that node.
         start: u64,
         /// The request. Its deadline is the remaining time.
         request: Request,
@@ -295,7 +295,7 @@ pub enum Message {
         /// Whether the sender has lost data itself. If so, its response does not count.
         lost: bool,
     },
-    /// A [`Fetch`](crate::message::Fetch) of votes after a loss, in format 1.
+    /// The form of a [`Fetch`](crate::message::Fetch) of votes in stored format 1. A node sends it after a data loss.
     Readmit(Readmit),
     /// The [`Page`](crate::message::Page) that responds to `Readmit`.
     Handover(Handover),
@@ -309,7 +309,8 @@ pub enum Message {
 impl Message {
     /// Whether the message is a vote. A vote may leave the node only after its store sequence is synced.
     pub fn is_vote(&self) -> bool {
-        // A strong value absorbs this eventual state on the sender's authority, so the state must be durable.
+        // The receiver merges this eventual state into a strong value without further checks, so the state must be durable at the
+        // sender.
         if let Message::Combine { errand: batch, .. } = self {
             return batch.eventual.is_some();
         }
@@ -353,7 +354,7 @@ impl Message {
             )
     }
 
-    /// Whether the message is valid only while the replicas have the roles that its sender assumed.
+    /// Whether the message depends on the replicas' roles, and therefore becomes invalid when rebalancing changes them.
     pub fn is_bound_to_roles(&self) -> bool {
         matches!(
             self,
@@ -442,7 +443,7 @@ impl Envelope {
 }
 
 impl Message {
-    /// Whether the store sequence in this message's envelope is that of the newest write on which the message depends.
+    /// Whether the envelope's store sequence identifies the newest write on which this message depends.
     pub(crate) fn states_its_dependency(&self) -> bool {
         matches!(
             self,

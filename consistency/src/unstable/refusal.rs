@@ -109,8 +109,8 @@ impl Reason {
         )
     }
 
-    /// The reason of an error that another node reported with this name and message. Format 3 marks a lost keyspace only by its
-    /// message.
+    /// Returns the reason for an error that another node reported with this name and message. In format 3, only the message
+    /// distinguishes a lost keyspace from other damage.
     pub fn decode(name: &str, message: &str) -> Option<Reason> {
         match Reason::ALL.into_iter().find(|it| it.name() == name)? {
             Reason::Damaged if message == KEYSPACE_LOST => Some(Reason::KeyspaceLost),

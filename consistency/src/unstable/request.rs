@@ -156,7 +156,7 @@ impl Scan {
         Scan::new(keyspace, &KeyRange::new(from, to), Order::Ascending, limit)
     }
 
-    /// Whether the range starts in a shard of the keyspace, and a descending scan also starts reading there.
+    /// Whether the range starts in a shard of the keyspace. For a descending scan, the range must also end in that shard.
     pub(crate) fn starts_in_its_shard(&self) -> bool {
         let (shard, range) = (self.shard(), &self.range);
         let ends_inside = shard.end().is_none_or(|end| range.end()[..] <= end[..]);

@@ -26,7 +26,7 @@ fn writer(stamp: &Stamp) -> Option<NodeId> {
 }
 
 impl CausalHistory {
-    /// The history of the write `by`, which replaces the write `before` with the history `older`.
+    /// Computes the history of the write `by`, which replaces the write `before`. `older` is the history of `before`.
     fn over(older: &CausalHistory, before: &Stamp, by: &Stamp) -> CausalHistory {
         let replaced = writer(before).map(|node| (node, before.hlc));
         let mut history = ClockMap::new();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn write_continues_its_nodes_writes_until_another_writer_intervenes() {
+    fn writes_of_one_node_form_a_sequence_until_another_writer_intervenes() {
         let first = write(stamp(1, 0, 10), None);
         let second = write(stamp(1, 0, 20), Some(&first));
         let third = write(stamp(1, 0, 30), Some(&second));

@@ -29,7 +29,7 @@ fn chains_of(cluster: ClusterId) -> Origin {
 }
 
 impl State {
-    /// A row's state as it was in cluster `from`, in the form in which it merges with rows of cluster `to`.
+    /// Converts a row's state from cluster `from`, so that it can be merged with the rows of cluster `to`.
     #[must_use]
     pub fn moved(self, from: ClusterId, to: ClusterId) -> State {
         if from == to {
@@ -84,7 +84,7 @@ impl Element {
         raise(&mut removed, theirs, u64::from(removed_strong));
         Element {
             adds,
-            // The zero ballot sorts below the original add, which this cluster still has unless it was removed.
+            // If this cluster still has the original add, the original must win the merge. The zero ballot sorts below it.
             strong_add: (added > 0).then_some((added, Ballot::ZERO, 0)),
             removed,
             removed_strong: removed_here,

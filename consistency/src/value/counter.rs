@@ -19,10 +19,10 @@ use super::{Actor, Overflow, get_clock, join, put_clock, raise};
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 
-/// Takes the place of an actor's tag in the encoding, and introduces the reset. It exists from stored format 3 on.
+/// The tag that precedes the reset in the encoding, in place of an actor's tag. It exists from stored format 3 on.
 const RESET_TAG: u8 = 2;
 
-/// Introduces the updates that have a time to live in the same way.
+/// The tag that precedes the updates that have a time to live, in place of an actor's tag.
 const EXPIRING_TAG: u8 = 3;
 
 /// The sums of each actor's increments and decrements.
@@ -132,7 +132,7 @@ impl Counter {
         !self.expiring.is_empty() && self.reset.is_none() && !self.is_permanent()
     }
 
-    /// The same counter without the updates that expired before its last run.
+    /// Returns the counter without the updates that expired before its last run (see `expiring/counter.rs`).
     pub(super) fn without_earlier_runs(&self) -> Counter {
         Counter {
             totals: self.totals.clone(),

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_estimate_is_within_its_error() {
+    fn distinct_count_estimate_is_within_three_standard_errors() {
         let mut counted = Distinct::default();
         assert_eq!(counted.estimate(), 0);
         let mut number = 0u64;

@@ -38,7 +38,7 @@ pub(crate) enum Update {
     Remove,
 }
 
-/// The circumstances of an [`Update`].
+/// The actor, time and settings with which an [`Update`] is made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Writer {
     pub(crate) actor: Actor,

@@ -97,8 +97,8 @@ impl Quota {
         i64::try_from(left.max(0)).map_err(|_| Overflow)
     }
 
-    /// The share of a node that has applied all of its own entries. `is_own` selects the nodes whose shares belong to
-    /// it.
+    /// The share of a node, which is valid once the node has applied all of its own entries. `is_own` selects the nodes whose shares
+    /// belong to that node.
     pub fn share(&self, is_own: impl Fn(NodeId) -> bool) -> u64 {
         let own = |origin: &Origin| is_own(origin.node);
         let added = sum(&self.added, own) + sum(&self.given, |gift| is_own(gift.to));
@@ -106,7 +106,7 @@ impl Quota {
         whole(added - gone)
     }
 
-    /// The share that a node can safely spend if it is certain only of the entries of one origin.
+    /// The share that a node can safely spend if it may be missing entries from all origins except `origin`.
     pub fn share_of(&self, origin: Origin) -> u64 {
         let own = |other: &Origin| *other == origin;
         let gone = sum(&self.taken, own) + sum(&self.given, |gift| own(&gift.by));

@@ -52,7 +52,8 @@ fn origin_named(name: &[u8]) -> Origin {
 }
 
 impl Restorer {
-    /// The writer that undoes the changes after `from_ms` and up to `to_ms`. A restore to a time passes that time twice.
+    /// Creates a restorer that undoes the changes after `from_ms` and up to `to_ms`. For a point-in-time restore, pass the same time
+    /// for both.
     pub fn new(from_ms: u64, to_ms: u64) -> Restorer {
         Restorer {
             origin: origin_named(&[from_ms.to_be_bytes(), to_ms.to_be_bytes()].concat()),
@@ -60,10 +61,11 @@ impl Restorer {
         }
     }
 
-    /// The state that gives a row of an empty keyspace the value and expiry time of `state`, which must hold a value.
+    /// Returns a state that recreates the value and expiry time of `state` in an empty keyspace. `state` must hold a value.
     pub fn copy(self, state: &State) -> State {
         match state {
-            // Neither names a log position that a later write is compared with. The register keeps its etag.
+            // These types contain no log position that could cancel a later write, so they are copied unchanged. A register keeps its
+            // etag.
             State::Register(_) | State::Distinct(_) => state.clone(),
             State::Counter(counter) => self.copy_counter(state, counter),
             State::Element(element) => {
@@ -93,7 +95,7 @@ impl Restorer {
         let mut change = match after {
             State::Register(register) => {
                 let stamp = Stamp {
-                    // Eventual writes to a collected row start at 0 again, and must win.
+                    // After a row is collected, new eventual writes have strong version 0 again. They must still win over the undo.
                     strong_version: match is_collected {
                         true => 0,
                         false => register.marker.strong_version,
@@ -132,7 +134,7 @@ impl Restorer {
         Some(change)
     }
 
-    /// The same register or siblings with other values, for example with values that were encrypted again.
+    /// Replaces the values of a register or of siblings, for example after they were encrypted again.
     pub fn with_values(self, state: State, mut values: Vec<Bytes>) -> State {
         match state {
             State::Register(mut register) => {

@@ -54,7 +54,7 @@ pub enum Unwritable {
 /// The size of the version at the start of an etag, in bytes. In the etag of a read, the context follows it.
 const VERSION_BYTES: usize = 16;
 
-/// No row reaches this number of strong writes. The limit keeps a forged etag from using up the remaining numbers.
+/// An upper bound for the number of strong writes, which no row reaches. It keeps a forged etag from using up the remaining numbers.
 const STRONG_NUMBER_MAX: u64 = 1 << 62;
 
 impl Seen {
@@ -149,17 +149,17 @@ impl Siblings {
         self.values.values().map(Bytes::len).sum()
     }
 
-    /// The highest number of a current or replaced strong write.
+    /// The highest number of a current or replaced strong write, capped at `u32::MAX`.
     pub(super) fn strong_version(&self) -> u32 {
         u32::try_from(self.strong_number()).unwrap_or(u32::MAX)
     }
 
-    /// The same number, which continues to increase after the highest strong version.
+    /// Like [`Self::strong_version`], but not capped.
     pub(crate) fn strong_number(&self) -> u64 {
         self.seen().0.get(&Actor::Strong)
     }
 
-    /// The version. It hashes only the IDs, because an ID determines its value.
+    /// The row's version. It is a hash of the siblings' IDs only, because an ID determines its value.
     pub(super) fn version(&self) -> Bytes {
         let mut out = Encoder::record();
         put_clock(&mut out, &self.replaced);

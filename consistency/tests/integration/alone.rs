@@ -34,7 +34,7 @@ const FAR: NodeId = NodeId(1);
 const WIDE_REGISTERS: u16 = 0;
 const REGISTERS: u16 = 1;
 const COUNTERS: u16 = 2;
-/// Registers in [`MANY`] shards.
+/// A keyspace of registers with [`MANY`] shards.
 const SPREAD: u16 = 3;
 const MANY: u16 = 512;
 
@@ -276,13 +276,13 @@ impl Alone {
 }
 
 #[test]
-fn a_proposed_read_of_one_region_reports_no_trip_between_regions() {
+fn a_strong_read_that_absorbs_a_write_in_a_single_region_reports_no_wan_round_trip() {
     let mut alone = Alone::new();
     let visits = row(COUNTERS, "visits");
     let one = Command::Increment(visits.clone(), 1);
     let write = alone.ask(Level::Strong, one.clone());
     assert_eq!(alone.outcome(write).unwrap().receipt.wan_round_trips, 0);
-    // While the read waits for its answer, an eventual write is applied: the read must be proposed.
+    // An eventual write is applied while the strong read waits for its response, so the read needs a proposal to absorb the write.
     let read = alone.ask(Level::Strong, Command::Get(visits));
     let write = alone.ask(Level::Eventual, one);
     assert!(alone.replies.remove(&write).unwrap().is_ok());
@@ -318,7 +318,7 @@ fn the_tombstone_search_visits_empty_shards_in_small_steps_after_a_restart() {
     );
 }
 
-/// A message of this node to itself, with a vote on a row.
+/// The event for a strong-register message about `row` that this node sends to itself.
 fn to_me(row: &Row, round: u64, message: impl Fn(Vote) -> Message) -> Event {
     let vote = Vote {
         row: row.clone(),
@@ -329,7 +329,7 @@ fn to_me(row: &Row, round: u64, message: impl Fn(Vote) -> Message) -> Event {
 }
 
 #[test]
-fn a_damaged_row_is_refused_and_its_acceptor_is_silent() {
+fn a_damaged_row_fails_strong_requests_and_its_acceptor_does_not_respond() {
     let mut alone = Alone::new();
     let cart = row(REGISTERS, "cart");
     let put = |value: &'static str| Command::Put(cart.clone(), value.into());
@@ -388,7 +388,7 @@ fn a_write_proposed_before_its_row_was_damaged_may_have_been_applied() {
 }
 
 #[test]
-fn after_a_restart_only_rows_without_an_entry_are_unsettled() {
+fn after_a_restart_only_accepted_values_without_a_log_entry_are_unsettled() {
     let mut alone = Alone::new();
     for key in ["apples", "pears"] {
         let put = Command::Put(row(REGISTERS, key), "1".into());
@@ -448,7 +448,7 @@ fn a_scan_over_deleted_rows_ends_early_and_returns_the_next_key() {
 }
 
 #[test]
-fn rows_that_the_sender_of_a_copy_has_collected_are_deleted_page_by_page() {
+fn shard_transfer_deletes_rows_that_the_sender_has_collected_one_page_at_a_time() {
     let mut alone = Alone::new();
     let most = Retention::default().page_bytes / TRANSFER_ROW_BYTES;
     let rows = deleted(&mut alone, WIDE_REGISTERS, most + 1);
@@ -487,7 +487,7 @@ fn rows_that_cannot_be_settled_do_not_block_other_rows() {
 }
 
 #[test]
-fn no_message_puts_an_accepted_value_into_the_view() {
+fn an_eventual_read_does_not_see_a_value_that_is_only_accepted() {
     let mut alone = Alone::new();
     let cart = row(REGISTERS, "cart");
     for round in [0, 9] {

@@ -1,4 +1,5 @@
-//! Crosses caps whose effects random simulation does not check, and then continues or restarts. `replica/caps.rs` lists the caps.
+//! Tests that exceed the core's *caps*, the size limits listed in `replica/caps.rs`, and then continue or restart. They cover the caps
+//! whose effects random simulation does not check.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -48,7 +49,7 @@ fn increment(node: &str, session: u64) -> String {
     format!("{node} incr counters/visits 1 id={session}.1")
 }
 
-/// A cluster whose tables of request IDs have one place each, after the sessions 1 to 4 have each added 1 to a counter at node `a`.
+/// A cluster whose tables of request IDs hold one entry each. Sessions 1 to 4 have each added 1 to a counter at node `a`.
 fn with_evicted_request_ids() -> Play {
     let mut play = Play::new(Rules::default());
     lower(&mut play, |it| {
@@ -66,11 +67,11 @@ fn with_evicted_request_ids() -> Play {
 }
 
 #[test]
-fn caps_on_request_ids_give_an_evicted_retry_an_unknown_outcome() {
+fn a_retry_whose_request_id_was_evicted_gets_an_unknown_outcome() {
     let mut play = with_evicted_request_ids();
     for (node, mark) in [("a", ""), ("a", " retry=a"), ("b", " retry=a")] {
         expect(&mut play, &(increment(node, 4) + mark), "written total=4");
-        // Session 3 is still tracked, and only the watermark covers the earlier sessions.
+        // Session 3 is still in the table of sessions, but its answer was evicted. Only the watermark covers sessions 1 and 2.
         for session in 1..=3 {
             let retry = increment(node, session) + mark;
             expect(&mut play, &retry, "refused UNKNOWN_OUTCOME");
@@ -85,16 +86,17 @@ fn caps_on_request_ids_give_an_evicted_retry_an_unknown_outcome() {
     expect(&mut play, "a get counters/visits", "total 5");
 }
 
-/// The guarantee for another node requires that a request is marked as a retry. Without the mark, only recent requests are recognized.
+/// A node reliably detects a retry of another node's request only if the request is marked as a retry. Without the mark, it recognizes
+/// only recent requests.
 #[test]
-fn caps_on_foreign_request_ids_keep_the_newest_request() {
+fn a_full_table_of_request_ids_from_other_nodes_keeps_the_newest_request() {
     let mut play = with_evicted_request_ids();
     expect(&mut play, &increment("b", 4), "refused UNKNOWN_OUTCOME");
     expect(&mut play, &increment("b", 3), "written total=5");
 }
 
 #[test]
-fn caps_on_changed_quotas_leave_no_quota_unspread() {
+fn shares_of_all_quotas_are_redistributed_when_the_queue_of_changed_quotas_overflows() {
     let mut play = Play::new(Rules::default());
     lower(&mut play, |it| it.caps.spread_queue = 1);
     // The scans after startup must have ended, or they would find the rows.
@@ -129,7 +131,7 @@ fn lose_writes(play: &mut Play, keys: std::ops::Range<usize>) {
 }
 
 #[test]
-fn caps_on_the_conflict_log_keep_the_newest_conflicts_across_a_restart() {
+fn a_full_conflict_log_keeps_the_newest_conflicts_across_a_restart() {
     let small = |it: &mut BatchSizes| it.caps.conflict_log_bytes = 1000;
     let mut play = Play::new(Rules::default());
     let count = 2 * CONFLICT_LOG_DROPPED_AT_ONCE;
@@ -157,7 +159,7 @@ fn caps_on_the_conflict_log_keep_the_newest_conflicts_across_a_restart() {
 }
 
 #[test]
-fn caps_on_gaps_hide_no_loss_from_a_session() {
+fn every_session_learns_of_its_lost_writes_when_the_list_of_gaps_overflows() {
     let mut play = Play::new(Rules::default());
     run_all(&mut play, &["found a,b,c", "tick 2s"]);
     let losses = GAPS_MAX + 2;
@@ -183,7 +185,7 @@ fn caps_on_gaps_hide_no_loss_from_a_session() {
 }
 
 #[test]
-fn caps_on_the_bytes_of_a_scan_skip_no_row_in_either_order() {
+fn a_scan_that_reaches_its_byte_limit_does_not_skip_rows_in_either_order() {
     let mut play = Play::new(Rules::default());
     let sorts = ["0", "1", "2", "3", "4"];
     for sort in sorts {
@@ -214,7 +216,7 @@ fn caps_on_the_bytes_of_a_scan_skip_no_row_in_either_order() {
 }
 
 #[test]
-fn caps_on_reading_logs_ahead_skip_no_change() {
+fn a_change_stream_that_exceeds_its_read_ahead_limit_does_not_skip_changes() {
     let mut play = Play::new(Rules::default());
     run_all(
         &mut play,
@@ -241,7 +243,7 @@ fn compared_with_b(play: &Play, node: NodeId) -> usize {
 }
 
 #[test]
-fn caps_on_the_lag_of_a_replica_only_postpone_a_comparison() {
+fn repair_postpones_a_comparison_until_a_lagging_replica_catches_up() {
     let mut play = Play::new(Rules::default());
     run_all(
         &mut play,

@@ -1,5 +1,5 @@
-//! Compares the conflict log with the real history of generated writes and partitions. Every value that was lost without being seen is
-//! recorded on some node, and no value without a concurrent write is.
+//! Compares the conflict log with the real history of generated writes and partitions. Some node must record every value that a
+//! concurrent write overwrote, and no node may record any other value.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,8 @@ fn play(steps: &[Step]) -> (Play, Over) {
             Step::Restart(node) => {
                 play.run(&format!("crash {}", NODES[*node]));
                 play.run(&format!("start {}", NODES[*node]));
-                // Writes wait for the startup check. Values that arrive meanwhile would precede them without this test knowing.
+                // Let the startup check finish. Otherwise the next write would wait for it, and could overwrite a value that arrived
+                // after this test read the row.
                 play.run("tick 2s");
             }
         }

@@ -75,7 +75,7 @@ fn watch(cluster: &mut Cluster, kind: &str) {
     });
 }
 
-/// Starts a strong write at the frozen node A. Returns whether its messages of this kind leave before A syncs.
+/// Starts a strong write at node A, whose syncs are suspended. Returns whether A sends its messages of this kind before it syncs.
 fn leaves_before_sync(cluster: &mut Cluster, kind: &str, expected: usize) -> bool {
     watch(cluster, kind);
     put(cluster, A, "key", Level::Strong);
@@ -152,7 +152,7 @@ fn a_proposal_waits_for_an_earlier_acceptance_of_its_row() {
 }
 
 #[test]
-fn a_delegation_waits_for_no_promise_in_format_3() {
+fn a_delegation_does_not_wait_for_promises_to_sync_in_format_3() {
     for (format, replicas) in [(FORMAT, 1), (FORMAT, 3), (FORMAT_CONFIGURED, 1)] {
         let cluster = &mut cluster_of(format, 3, replicas);
         for node in 0..replicas {
@@ -223,7 +223,7 @@ fn no_message_leaves_in_an_epoch_that_is_not_synced() {
 }
 
 #[test]
-fn a_promise_outlives_the_crash_that_loses_its_record() {
+fn a_promise_still_holds_after_a_crash_loses_its_unsynced_record() {
     let cluster = &mut cluster_of(FORMAT, 3, 1);
     freeze(cluster, A);
     watch(cluster, "delegate");
@@ -239,7 +239,7 @@ fn a_promise_outlives_the_crash_that_loses_its_record() {
 }
 
 #[test]
-fn a_restart_promise_rejects_no_reserved_ballot() {
+fn a_restarted_acceptor_does_not_cause_a_reserved_ballot_to_be_rejected() {
     let cluster = &mut cluster_of(FORMAT, 5, 1);
     put(cluster, A, "key", Level::Strong);
     wait(cluster, 1000);

@@ -1,4 +1,4 @@
-//! A node sends its configuration to an outdated sender that is not its peer only if that sender once belonged to the cluster.
+//! A node that receives an outdated message from a non-member replies with its configuration only if the sender is a former member.
 
 use std::time::Duration;
 

@@ -38,7 +38,8 @@ mod scaling {
             [50, 99, 100].map(|percent| self.0[(self.0.len() - 1) * percent / 100].0)
         }
 
-        /// The largest extra latency of a write over its node's fastest write in `before`, as a multiple of that round trip.
+        /// The largest extra latency of any write, as a multiple of the usual latency. A node's usual latency is that of its fastest
+        /// write in `before`.
         fn most_added_to(&self, before: &Times) -> f64 {
             let usual = |node| before.0.iter().find(|it| it.1 == node).unwrap().0;
             let added =
@@ -262,7 +263,7 @@ mod copying {
     }
 
     #[test]
-    fn a_region_with_three_replicas_gets_one_copy() {
+    fn a_new_region_with_three_replicas_receives_the_data_over_the_wan_only_once() {
         let old = "a1,a2,a3,b1,b2,b3";
         let mut play = filled(old, 3);
         let all = format!("{old},d1,d2,d3");
@@ -290,7 +291,7 @@ mod copying {
     }
 
     #[test]
-    fn a_first_copy_ends_though_clients_write_faster() {
+    fn an_initial_copy_finishes_even_if_clients_write_faster_than_the_copy_rate() {
         let mut play = Play::new(Default::default());
         play.run("cluster nodes=2");
         play.run("found a1,b1,c1");
@@ -315,7 +316,7 @@ mod copying {
     }
 
     #[test]
-    fn two_more_nodes_get_their_shards_and_no_more() {
+    fn two_added_nodes_receive_only_the_data_of_their_own_shards() {
         let mut play = filled("a1,a2,a3,b1,c1", 1);
         let carried = grow(
             &mut play,

@@ -61,7 +61,7 @@ fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
     play.run("tick 2s");
     let mut percentages = Vec::new();
     for number in 0..800 {
-        // The regions write in bursts of different lengths, so the segments differ in their logs.
+        // The regions write in bursts of different lengths, so each history segment has a different mix of logs.
         let writer = ["a", "b", "b", "c"][number / 7 % 4];
         play.run(&format!("{writer} put registers/k {}", "x".repeat(200)));
         play.run("tick 250ms");

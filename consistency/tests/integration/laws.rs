@@ -328,7 +328,7 @@ proptest! {
     }
 
     #[test]
-    fn merging_says_whether_it_changed_anything((a, b, _) in triples()) {
+    fn merge_returns_whether_it_changed_the_state((a, b, _) in triples()) {
         let mut merged = a.clone();
         let changed = merged.merge(&b);
         prop_assert_eq!(changed, merged != a);
@@ -520,7 +520,8 @@ fn logs(steps: &[(u16, u8, u8)]) -> Vec<Log> {
     logs
 }
 
-/// A change of row 0 (siblings), 1 (counter), 2 (element) or 3 (register); some carry a chosen value.
+/// Generates a change to a row. The row's key selects the type: 0 for siblings, 1 for a counter, 2 for a set element and 3 for a
+/// register. Some changes carry a chosen value.
 fn change(row: Row, before: Option<&State>, dot: Dot, time: u64, number: u8) -> Change {
     let actor = Actor::Origin(dot.origin);
     let state = match (row.parts().unwrap().partition[1], before) {
@@ -551,7 +552,7 @@ fn change(row: Row, before: Option<&State>, dot: Dot, time: u64, number: u8) -> 
         }
         _ => State::Element(Element::added(dot)),
     };
-    // A commit entry carries everything its writer had seen.
+    // An entry with a chosen value contains the whole state that its writer had seen.
     let chosen = number % 4 == 3;
     Change {
         row,
@@ -563,7 +564,8 @@ fn change(row: Row, before: Option<&State>, dot: Dot, time: u64, number: u8) -> 
     }
 }
 
-/// Delivers the logs, each in order, interleaved as `order` says; the rest at the end.
+/// Delivers each log's entries in sequence. `order` selects the log of each delivery, and the remaining entries are delivered at the
+/// end.
 fn delivered(logs: &[Log], order: &[u8]) -> View {
     let mut view = View::default();
     let mut left: Vec<VecDeque<&Entry>> = logs.iter().map(|l| l.iter().collect()).collect();

@@ -1,4 +1,5 @@
-//! Work that groups or sums over shards, or that takes many steps, leaves every store complete and free of stray records.
+//! Tests with many shards. They cover records and digests that span a group of shards, and deletions that take many steps. Every store
+//! must end up complete and free of stray records.
 
 use std::ops::ControlFlow;
 
@@ -49,8 +50,8 @@ fn records_at_leaver(play: &Play) -> usize {
     count
 }
 
-/// Takes `registers` out of region c, where `c1` deletes one record per step and crashes after `steps` of them. Returns the number of
-/// records at the crash and at the end.
+/// Removes the keyspace `registers` from region c. Node `c1` deletes one record per step, and crashes after `steps` steps. Returns the
+/// number of its records at the crash and at the end.
 fn interrupt_deletion(rules: Rules, steps: u64) -> (usize, usize) {
     let mut play = written_cluster(rules);
     let mut batches = BatchSizes::default();
@@ -68,7 +69,7 @@ fn interrupt_deletion(rules: Rules, steps: u64) -> (usize, usize) {
 }
 
 #[test]
-fn shards_of_every_group_are_stored_and_summed_up() {
+fn shard_group_records_and_digests_stay_correct_across_a_restart_and_rebalancing() {
     let mut play = written_cluster(Rules::default());
     assert_eq!(audits(&play), [""; 0]);
     for command in [
@@ -99,7 +100,7 @@ fn shard_deletion_resumes_after_a_crash() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn broken_deletions_and_groups_are_noticed() {
+fn mutants_of_shard_deletion_and_shard_groups_are_detected() {
     use hansa_consistency::mutants::Mutant;
     for mutant in [Mutant::DeletionNotResumed, Mutant::DeletionEndsAfterBatch] {
         let (_, at_end) = interrupt_deletion(Rules::without(mutant), 15);

@@ -311,7 +311,7 @@ fn a_register_stays_writable_and_restorable_after_its_last_strong_version() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn broken_pages_of_request_ids_are_noticed() {
+fn mutants_of_request_id_paging_are_detected() {
     use hansa_consistency::mutants::Mutant;
     for (mutant, loses_disks) in [
         (Mutant::RequestIdPageNotRewritten, false),

@@ -1,5 +1,5 @@
-//! Scenario scripts: `scripts/SUBSYSTEM/*.txt`, one claim per file, the file's name is the claim.
-//! A script is identified by its name alone, so the name must be unique across all folders.
+//! Runs the scenario scripts in `scripts/SUBSYSTEM/*.txt`. Each file tests one claim, and is named after that claim. A script is
+//! identified by its name alone, so the name must be unique across all folders.
 //!
 //! A comment (`# ...`) explains the scenario, a command follows `> `, and its expected output is on the next lines.
 //! `support/play.rs` lists the commands. These environment variables affect `every_script_shows_what_it_claims`:
@@ -103,7 +103,7 @@ fn first_difference(written: &str, now: &str) -> String {
 }
 
 #[test]
-fn the_stories_of_the_documentation_are_true() {
+fn documented_failure_scenarios_produce_their_documented_output() {
     let document = folder().join("../../../docs/internals/failure-scenarios.md");
     let document = std::fs::read_to_string(document).unwrap();
     let stories = document.split("```story\n").skip(1);
@@ -159,7 +159,7 @@ fn every_script_shows_what_it_claims() {
 }
 
 #[test]
-fn every_script_begins_with_its_story_and_shows_something() {
+fn every_script_starts_with_a_description_and_has_expected_output() {
     let files = files();
     assert!(files.len() >= 25, "{} scripts", files.len());
     for file in files {
@@ -176,10 +176,10 @@ fn every_script_begins_with_its_story_and_shows_something() {
     }
 }
 
-/// A script that a mutant names must produce different output under that mutant.
+/// Each mutant lists the scripts that detect it. Each of those scripts must produce different output when the mutant is enabled.
 #[cfg(feature = "mutants")]
 #[test]
-fn scripts_notice_that_their_rule_is_broken() {
+fn scripts_detect_the_mutants_that_name_them() {
     use hansa_consistency::rules::Mutant;
     let named = |mutant: Mutant| mutant.scripts().map(move |name| (mutant, name));
     let scripts = scripts_by_name(&folder());
@@ -199,7 +199,7 @@ fn scripts_notice_that_their_rule_is_broken() {
 }
 
 #[test]
-fn a_script_plays_the_same_twice() {
+fn running_a_script_twice_gives_the_same_output() {
     for file in files().into_iter().step_by(5) {
         let script = std::fs::read_to_string(&file).unwrap();
         assert_eq!(played(&script), played(&script));

@@ -127,7 +127,7 @@ impl History {
         true
     }
 
-    /// The values that no other applied write had seen.
+    /// The values that must remain at a node: those that no other write applied at that node had seen.
     fn expected(&self, at: usize) -> BTreeSet<Bytes> {
         let applied = &self.nodes[at].applied;
         let known = |id: &Id| applied.iter().any(|it| self.writes[*it].knows.contains(id));
@@ -242,7 +242,7 @@ fn a_context_that_covers_future_writes_is_rejected() {
 }
 
 #[test]
-fn only_reads_give_a_context() {
+fn only_the_etag_of_a_read_contains_a_context() {
     let state = written(
         &State::Siblings(Siblings::default()),
         1,

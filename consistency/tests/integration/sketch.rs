@@ -83,7 +83,7 @@ mod sketches {
         #![proptest_config(config())]
 
         #[test]
-        fn exactly_the_difference_is_found((here, there) in sets()) {
+        fn decoding_finds_exactly_the_differing_items((here, there) in sets()) {
             let (found, _) = reconcile(&here, &there).unwrap();
             prop_assert_eq!(found, differing(&here, &there));
         }
@@ -109,7 +109,7 @@ mod sketches {
         }
 
         #[test]
-        fn symbols_of_shards_add_up(
+        fn merged_symbols_of_shards_equal_the_symbols_of_their_union(
             shards in vec(btree_set(any::<u32>(), 0..30), 0..5),
         ) {
             let mut union = Symbols::kept();
@@ -185,7 +185,7 @@ mod sketches {
     }
 
     #[test]
-    fn equal_sets_are_equal_after_one_symbol() {
+    fn one_symbol_is_enough_to_show_that_two_sets_are_equal() {
         let all = rows(0..1000);
         assert_eq!(reconcile(&all, &all), Ok((Differing::default(), 1)));
         assert_eq!(symbols(&all, 0..1).total(), symbols(&all, 5..9).total());

@@ -128,7 +128,7 @@ fn a_region_without_zones_has_the_placement_of_plain_rendezvous_hashing() {
     }
 }
 
-/// Read backwards, this also shows that a new node takes replicas from other nodes, and that no other replica moves.
+/// In reverse, this test also shows that adding a node moves replicas only to the new node.
 #[test]
 fn removing_a_node_from_a_zone_moves_only_its_own_replicas() {
     for seed in 0..SEEDS {

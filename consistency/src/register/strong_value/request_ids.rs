@@ -158,7 +158,8 @@ impl RequestIds {
     }
 }
 
-/// The latest tables of recently used rows, in two generations. Its owner limits its size by starting new generations.
+/// A cache of the latest tables of recently used rows, in a young and an old generation. The caller limits its size by starting a new
+/// generation.
 #[derive(Debug, Default)]
 pub(crate) struct TableCache {
     young: BTreeMap<Row, RequestIds>,

@@ -225,7 +225,7 @@ fn write_from_other_proposers(value: &mut StrongValue, count: usize) {
 }
 
 #[test]
-fn a_batch_that_later_batches_of_its_proposer_have_evicted_is_not_applied_again() {
+fn a_batch_evicted_by_later_batches_of_the_same_proposer_is_not_applied_again() {
     let mut value = StrongValue::default();
     let one = [operation(Action::Increment(1), None)];
     let count = GROUPS_KEPT_MAX as u64 + 2;
@@ -267,7 +267,7 @@ fn a_batch_of_an_evicted_proposer_is_not_applied_again() {
 }
 
 #[test]
-fn a_later_batch_of_an_evicted_proposer_does_not_make_an_earlier_batch_new() {
+fn an_evicted_batch_is_not_applied_again_after_its_proposer_writes_again() {
     let mut value = StrongValue::default();
     let one = [operation(Action::Increment(1), None)];
     apply_from(&mut value, 0, 10, 11, &one);
@@ -338,7 +338,7 @@ fn operations_of_a_batch_have_their_own_versions_and_outcomes() {
 }
 
 #[test]
-fn reading_changes_nothing() {
+fn a_read_does_not_change_the_strong_value() {
     let mut value = StrongValue::default();
     apply(&mut value, &[put("one")], place(1, ValueType::Register));
     let before = value.clone();
@@ -437,7 +437,7 @@ fn encoded_with_all_sessions(value_type: ValueType, action: &Action) -> usize {
 /// Measures the bytes that request IDs add to every vote that carries the value. See
 /// `docs/internals/decisions/0009-request-ids-travel-with-the-value.md`.
 #[test]
-fn remembering_all_sessions_costs_a_known_number_of_bytes() {
+fn a_full_table_of_request_ids_stays_within_its_size_budget() {
     let put = Action::Put(Bytes::from_static(b"x"));
     let register = encoded_with_all_sessions(ValueType::Register, &put);
     let counter = encoded_with_all_sessions(ValueType::Counter, &Action::Increment(1));

@@ -6,8 +6,9 @@
 //! For example, with a time to live of 10, A adds 5 at time 0 and B adds 1 at time 8. The value is 6 until time 18. If C adds 2 at
 //! time 30, the value is 2, whether or not C had received the earlier updates.
 //!
-//! An actor continues its contribution while that is part of an unexpired last run. Otherwise it starts a new contribution from
-//! zero, which replaces the old one in a merge. A removed row therefore does not have to remember any totals.
+//! An actor keeps adding to its contribution as long as the contribution belongs to the last run and the run has not expired. Otherwise
+//! it starts a new contribution from zero, which replaces the old one in a merge. A removed row therefore does not have to remember any
+//! totals.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +172,7 @@ impl Counter {
             let totals = Counter::plus(self.totals(writer.actor), amount)?;
             let mut change = Counter::of(writer.actor, totals);
             if is_expired {
-                // The counter stops expiring, so the expired run would count again.
+                // This update makes the counter permanent. Delete the expired run, or it would count again.
                 change.expiring = self.expiring.reset_observed();
             }
             return Ok(change);
@@ -189,7 +190,8 @@ impl Counter {
         if *self != Counter::default() {
             return self.reset_observed();
         }
-        // An ordinary reset would stay on disk permanently. An empty contribution has already expired, so it is collected.
+        // The counter was never written, and an ordinary reset would stay on disk permanently. Write an empty contribution instead,
+        // which expires immediately and is then garbage-collected.
         let mut change = Counter::default();
         let empty = Contribution::empty(writer.now);
         change.expiring.insert(writer.actor, &empty);

@@ -30,7 +30,7 @@ impl AddExpiries {
         self.written_at
     }
 
-    /// The part that a digest covers.
+    /// Returns only the expiry times of the live adds, which is the part that digests cover.
     pub(in crate::value) fn of_live_adds(&self) -> AddExpiries {
         AddExpiries {
             by_actor: self.by_actor.clone(),
@@ -71,7 +71,8 @@ impl Element {
 
     /// Sets the expiry time of the live adds; `None` leaves them unchanged.
     ///
-    /// Each add also removes the earlier adds of its actor. Those may expire later, and must stay replaced after this add is dropped.
+    /// Each add also removes the earlier adds of its actor. An earlier add may expire later, and must not become live again after the
+    /// new add has expired.
     #[must_use]
     pub(crate) fn expiring_at(mut self, expiry: Option<Hlc>) -> Element {
         let Some(expiry) = expiry else {

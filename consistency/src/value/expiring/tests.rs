@@ -5,8 +5,13 @@ use crate::codec::Encode as _;
 use crate::key::{ClusterId, NodeId};
 use crate::version::{Ballot, Dot, Origin};
 
-/// A write: the actor (0 is the strong chain), milliseconds since the previous write, the time to live in milliseconds (0 for none),
-/// whether it deletes, and a bit for each earlier write that it observes.
+/// A generated write. Its fields are, in order:
+///
+/// 1. The actor. 0 stands for strong operations.
+/// 2. The milliseconds since the previous write.
+/// 3. The time to live in milliseconds, or 0 for none.
+/// 4. Whether the write deletes the row.
+/// 5. A bit for each earlier write that this write observes.
 type Write = (u16, u64, u64, bool, u16);
 
 fn origin(node: u16) -> Origin {
@@ -129,7 +134,7 @@ proptest! {
 }
 
 #[test]
-fn counter_counts_only_its_last_run() {
+fn expiring_counter_drops_updates_that_expired_before_a_later_update() {
     let increment = |amount, actor, now_ms| {
         let change = Update::Increment(amount).change(None, writer(actor, now_ms, 10));
         change.unwrap()
@@ -143,7 +148,7 @@ fn counter_counts_only_its_last_run() {
 }
 
 #[test]
-fn counter_from_before_the_time_to_live_expires_only_after_a_delete() {
+fn counter_created_without_a_ttl_does_not_expire_until_it_is_deleted_and_written_again() {
     let mut state = State::Counter(Counter::of(Actor::Strong, (5, 0)));
     let mut apply = |update: Update, now_ms| {
         let change = update.change(Some(&state), writer(1, now_ms, 10));

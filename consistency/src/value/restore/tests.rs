@@ -48,7 +48,7 @@ fn sibling(seq: u64, value: &'static str, read: Option<&State>) -> State {
 }
 
 #[test]
-fn undo_of_a_register_beats_the_window_and_loses_to_later_writes() {
+fn undo_of_a_register_overrides_writes_in_the_window_but_not_later_writes() {
     let (before, after) = (register(2, 50, Some("old")), register(3, 200, None));
     let undo = restorer().revert(&after, Some(&before), false).unwrap();
     assert_eq!(merged(&[&after, &undo]).values(), ["old"]);
@@ -110,7 +110,7 @@ fn undo_of_siblings_restores_all_values_and_keeps_a_later_one() {
 }
 
 #[test]
-fn undo_merges_only_what_cannot_overspend_a_quota() {
+fn undo_can_raise_a_quota_but_cannot_lower_a_quota_or_a_distinct_count() {
     let ten = Quota::default().plus(NODE, 10).unwrap();
     let taken = State::Quota(ten.plus(NODE, -4).unwrap());
     let ten = State::Quota(ten);

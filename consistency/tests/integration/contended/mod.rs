@@ -156,7 +156,7 @@ fn no_region_starves_on_a_contended_key() {
         (THREE_OF_THREE, 1, 9),
         (THREE_OF_THREE, 6, 9),
         (THREE_OF_THREE, 30, 9),
-        // Covers proposers that time out on the combining node before its turn, and then compete with it.
+        // In this case, proposers time out while their batches wait at the combining node, and then compete with that node.
         (FIVE_OF_THREE, 9, 9),
     ] {
         let mut load = Load::new(shape, clients, bytes);
@@ -180,7 +180,7 @@ fn no_region_starves_on_a_contended_key() {
 }
 
 #[test]
-fn writers_of_one_region_are_back_at_one_round_trip_when_the_others_stop() {
+fn writes_take_one_round_trip_again_after_contention_from_other_regions_ends() {
     for (shape, clients, path) in [
         (THREE, 3, Path::Delegated),
         (FIVE, 3, Path::Repeated),
@@ -232,7 +232,7 @@ fn a_new_writer_of_a_key_also_takes_one_round_trip() {
     }
 }
 
-/// With randomly chosen keys, this wait explains the 99th percentile of write latency.
+/// With randomly chosen keys, the wait for an earlier write explains the 99th percentile of write latency.
 #[test]
 fn a_write_takes_one_round_trip_and_waits_for_at_most_one_earlier_write_at_its_node() {
     let mut load = Load::new(THREE, 8, 9);

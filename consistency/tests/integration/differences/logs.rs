@@ -13,10 +13,10 @@ use crate::support::post::Pattern;
 const SURVIVORS: [NodeId; 2] = [NodeId(0), NodeId(1)];
 const WRITERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
-/// How many entries of a log each survivor can have received.
+/// The test cases for one log: the number of its entries that each of the two surviving replicas has received.
 const RECEIVED: [[usize; 2]; 5] = [[0, 0], [1, 0], [0, 1], [2, 1], [1, 2]];
 
-/// The log of one writer in one shard. Each entry writes another row.
+/// The log of one writer in one shard. Each entry writes a different row.
 #[derive(Debug)]
 struct Log {
     writer: NodeId,

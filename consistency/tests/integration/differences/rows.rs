@@ -1,5 +1,5 @@
-//! Replicas have different versions of many rows, which no log contains. The tests count sweeps, because a further sweep could make up for
-//! a row that the first one skipped.
+//! Replicas have different versions of many rows, which no log contains. A *sweep* is one repair pass over all rows. The tests limit
+//! the number of sweeps, because an extra sweep could hide that an earlier sweep skipped a row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -166,7 +166,7 @@ fn copies() -> impl Strategy<Value = Copies> {
     })
 }
 
-/// Sizes with which every row can be the first or last of a step or a message.
+/// Generates batch sizes with which any row can be the first or the last row of a step or a message.
 fn sizes() -> impl Strategy<Value = BatchSizes> {
     let choices = (
         select(vec![1, 2, 3, 7, usize::MAX]),
@@ -222,7 +222,7 @@ proptest! {
 }
 
 #[test]
-fn repair_merges_fewer_and_more_differences_than_each_size_of_the_sketch_can_find() {
+fn repair_converges_with_differences_below_and_above_the_capacity_of_each_sketch_size() {
     let versions = [[1, 0, 0], [0, 1, 0], [1, 2, 0], [6, 3, 0], [5, 4, 0]];
     let (first, most) = (REPAIR_SYMBOLS_FIRST as usize, REPAIR_SYMBOLS_MAX as usize);
     // Three of five rows differ on both sides, and count twice in a sketch. The counts of symbols wrap around at 256.

@@ -28,7 +28,7 @@ fn row(number: u32) -> Row {
     Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap()
 }
 
-/// A record of 100 bytes, older or newer.
+/// A record with a value of 100 bytes and the timestamp `at`.
 fn record(number: u32, at: u64) -> Bytes {
     let origin = Origin {
         node: OTHER,

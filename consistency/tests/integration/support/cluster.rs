@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     copy: Option<(Disk, u64)>,
     /// The offset of the node's wall clock.
     pub(crate) skew_ms: i64,
-    /// Whether syncs wait for a command.
+    /// Whether syncs are suspended until the script's `sync` command.
     pub(crate) frozen: bool,
     /// The store sequence of the newest synced write.
     synced: u64,
@@ -50,8 +50,8 @@ pub(crate) struct Machine {
     waiting: Vec<Effect>,
     /// The eviction for which the node must replace its store.
     outdated: Option<Eviction>,
-    /// The stores that were set aside, oldest first, each with the time after which other regions lack its writes. There are several if the
-    /// node was evicted again before a merge.
+    /// The outdated stores that were set aside, oldest first. Other regions may lack a store's writes after the given time. There are
+    /// several stores if the node was evicted again before a merge.
     aside: Vec<(Disk, Hlc)>,
     /// The newest eviction for which a store was set aside.
     renewed: Hlc,
@@ -103,7 +103,7 @@ impl Machine {
     }
 }
 
-/// The outcome of a request and when it came.
+/// The time at which a request completed, and its outcome.
 pub(crate) type Outcome = (Duration, Result<Reply, Refusal>);
 
 /// The nodes, the network and the virtual clock.
@@ -297,7 +297,7 @@ impl Cluster {
         self.machines.insert(node, machine);
     }
 
-    /// Reports to all nodes that the last node has been upgraded.
+    /// Reports to all nodes that every node can now read the newest stored format.
     pub(crate) fn upgrade(&mut self) {
         self.format = FORMAT;
         for node in self.machines.keys().copied().collect::<Vec<_>>() {
@@ -551,7 +551,7 @@ impl Cluster {
     }
 }
 
-/// The rows in an outdated store that have writes of its region that other regions may lack.
+/// The rows of an outdated store that contain late writes: writes from `region` that other regions may lack.
 fn late_rows((disk, known): &(Disk, Hlc), region: RegionId) -> Vec<(Row, State)> {
     let mut late = Vec::new();
     let read = disk.scan(Family::Data, &[], None, &mut |key, record| {

@@ -65,7 +65,7 @@ impl Disk {
         self.damaged.insert((Family::Log, key));
     }
 
-    /// Gives up damaged shards, as a node does before it starts.
+    /// Discards damaged shards, as a node does before it starts.
     pub(crate) fn discard(&mut self, discard: &Discard, rules: Rules) {
         for (family, shard) in discard.records() {
             self.durable

@@ -42,7 +42,7 @@
 //! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
 //! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
 //! destroy NODE                             destroys the stopped node's disk
-//! discard NODE KEY, discard_log NODE KEY  the stopped node gives up the key's damaged shard, or only the shard's logs
+//! discard NODE KEY, discard_log NODE KEY  the stopped node discards the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
 //! restore NODE                             restores the whole copy, including the identity file
 //! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock

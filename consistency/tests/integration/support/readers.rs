@@ -33,7 +33,7 @@ const FEED_PAGES: usize = 8;
 pub(crate) struct Readers {
     /// The cursor of each reader, by its name.
     cursors: BTreeMap<String, Cursor>,
-    /// By node, keyspace, level and whether the feed reports expirations.
+    /// The feeds, by node, keyspace, level and whether the feed reports expirations.
     feeds: BTreeMap<(NodeId, KeyspaceId, ChangeLevel, bool), Feed>,
 }
 

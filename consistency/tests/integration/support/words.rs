@@ -10,7 +10,7 @@ use hansa_consistency::request::Level;
 
 use super::post::Pattern;
 
-/// The keyspaces of the cluster, in order of their ids. `nowhere` names none.
+/// The keyspaces of the cluster, in the order of their IDs. `nowhere` is a keyspace that does not exist.
 const KEYSPACES: [&str; 10] = [
     "registers",
     "counters",
@@ -31,7 +31,7 @@ pub(crate) struct ClusterSize {
     pub(crate) per_region: u16,
 }
 
-/// The words of a line: plain ones in order, and `name=value` ones.
+/// A parsed command line: its positional words in order, and its `name=value` options.
 pub(crate) struct Words<'a> {
     line: &'a str,
     plain: Vec<&'a str>,
@@ -49,18 +49,18 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The plain word at a position.
+    /// The positional word at this index.
     pub(crate) fn at(&self, position: usize) -> &'a str {
         let word = self.plain.get(position);
         word.unwrap_or_else(|| panic!("a word is missing: {}", self.line))
     }
 
-    /// All plain words from a position on.
+    /// All positional words from this index on.
     pub(crate) fn from(&self, position: usize) -> &[&'a str] {
         self.plain.get(position..).unwrap_or(&[])
     }
 
-    /// The value of a named word.
+    /// The value of a `name=value` option.
     pub(crate) fn named(&self, name: &str) -> Option<&'a str> {
         let found = self.named.iter().find(|(n, _)| *n == name);
         found.map(|(_, value)| *value)
@@ -74,7 +74,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// `90ms`, `2s` or `10m`.
+/// Parses a duration such as `90ms`, `2s` or `10m`.
 pub(crate) fn duration(word: &str) -> Duration {
     let digits = word.trim_end_matches(char::is_alphabetic);
     let number: u64 = digits.parse().unwrap_or_else(|_| panic!("no time: {word}"));
@@ -86,7 +86,7 @@ pub(crate) fn duration(word: &str) -> Duration {
     }
 }
 
-/// `a` or `c` with one node per region, `a1` to `c3` with three.
+/// Parses a node name: `a` to `c` with one node per region, or `a1` to `c3` with three.
 pub(crate) fn node(word: &str, per_region: u16) -> NodeId {
     let mut letters = word.bytes();
     let region = match letters.next() {
@@ -103,7 +103,7 @@ pub(crate) fn node(word: &str, per_region: u16) -> NodeId {
     NodeId(region * per_region + number)
 }
 
-/// The name that [`node`] takes.
+/// Formats a node's name in the form that [`node`] parses.
 pub(crate) fn node_name(node: NodeId, per_region: u16) -> String {
     let region = (b'a' + (node.0 / per_region) as u8) as char;
     match per_region {
@@ -112,7 +112,7 @@ pub(crate) fn node_name(node: NodeId, per_region: u16) -> String {
     }
 }
 
-/// One node, a region's nodes (`a` with three nodes each), or all (`*`).
+/// Parses a set of nodes: one node, all nodes of a region (such as `a`), or `*` for all nodes.
 pub(crate) fn nodes(word: &str, size: ClusterSize) -> BTreeSet<NodeId> {
     let ClusterSize {
         regions,
@@ -140,7 +140,7 @@ pub(crate) fn pattern(kinds: &str, ends: &str, size: ClusterSize) -> Pattern {
     }
 }
 
-/// The level of a name.
+/// Parses a consistency level.
 pub(crate) fn level(word: &str) -> Level {
     [Level::Eventual, Level::Session, Level::Strong]
         .into_iter()
@@ -148,7 +148,8 @@ pub(crate) fn level(word: &str) -> Level {
         .unwrap_or_else(|| panic!("no level: {word}"))
 }
 
-/// `KEYSPACE/PARTITION` or `KEYSPACE/PARTITION@SORT` as a row. The row is in shard 0, unless `KEYSPACE.SHARD` names another shard.
+/// Parses `KEYSPACE/PARTITION` or `KEYSPACE/PARTITION@SORT` as a row. The row is in shard 0, unless `KEYSPACE.SHARD` names another
+/// shard.
 pub(crate) fn row(word: &str, element: Option<&[u8]>) -> Result<Row, KeyError> {
     let (keyspace, key) = word.split_once('/').expect("KEYSPACE/KEY");
     let (keyspace, shard) = keyspace.split_once('.').unwrap_or((keyspace, "0"));
@@ -164,7 +165,7 @@ pub(crate) fn row(word: &str, element: Option<&[u8]>) -> Result<Row, KeyError> {
     Ok(Row::from_bytes(key.into()).expect("a row"))
 }
 
-/// `TYPE:NAME` as a field of a map, with the element that is asked for in a set.
+/// Parses `TYPE:NAME` as a field of a map. `element` selects the element of a set field.
 pub(crate) fn field(word: &str, element: &[u8]) -> Bytes {
     let (kind, name) = word.split_once(':').expect("TYPE:NAME");
     let field_type = match kind {
@@ -187,7 +188,7 @@ pub(crate) fn keyspace_name(id: KeyspaceId) -> &'static str {
     KEYSPACES[usize::from(id.0)]
 }
 
-/// The word's bytes; `x*9` is nine times x.
+/// Converts a word to bytes. `x*9` stands for `x` repeated nine times.
 pub(crate) fn bytes(word: &str) -> Bytes {
     match word.split_once('*') {
         Some((unit, times)) => Bytes::from(unit.repeat(times.parse().expect("a number of times"))),
@@ -195,7 +196,7 @@ pub(crate) fn bytes(word: &str) -> Bytes {
     }
 }
 
-/// `absent` or `value:V`; an etag is looked up by the caller.
+/// Parses the expectation of a compare-and-set: `absent`, `value:V` or `etag:NAME`. The function `etag` looks up a saved etag by name.
 pub(crate) fn expect(word: &str, etag: impl Fn(&str) -> Bytes) -> Expect {
     match word.split_once(':') {
         None if word == "absent" => Expect::Absent,
