@@ -19,7 +19,7 @@ export async function call(service, name, request = {}) {
     body: JSON.stringify(request),
     signal: AbortSignal.timeout(TIMEOUT),
   });
-  // A response that is not JSON is usually the error page of a proxy.
+  // A proxy's error page.
   if (!response.headers.get("content-type")?.includes("json")) throw new Error(`HTTP status ${response.status}`);
   const reply = await response.json();
   if (!response.ok) throw Object.assign(new Error(reply.message), { refusal: reply });

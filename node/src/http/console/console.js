@@ -8,11 +8,11 @@ import { nodes, verdict } from "./nodes.js";
 import { addressParts, byId, element, fill, link, preview, row, say, text, time } from "./view.js";
 
 const PAGES = ["cluster", "data", "activity"];
-/** The interval between two polls of the node, in milliseconds. */
+/** Milliseconds between two looks at the node. */
 const EVERY = 2000;
-/** The maximum age of a conflict that is shown, in milliseconds. */
+/** Conflicts are shown that were found so many milliseconds ago at most. */
 const LATELY = 300_000;
-/** The maximum number of conflicts that are shown. */
+/** Conflicts that are shown. */
 const SHOWN = 10;
 
 function health(status) {
@@ -69,10 +69,10 @@ function repair(progress) {
   fill("pairs", rows, "no comparisons yet");
 }
 
-/** The node's conflict count at the last poll, and the newest conflicts. */
+/** Values that had been lost at the last look, and the newest of them. */
 const known = { count: -1, conflicts: [] };
 
-/** Returns the newest conflicts. The query reads the whole conflict log, so it is sent only if the conflict count has changed. */
+/** The newest conflicts. The node reads its whole conflict log for them, so it is asked only when there are more. */
 async function newest(metrics) {
   const counted = metrics.filter((it) => it.name === "hansa_conflicts_total");
   const count = counted.reduce((sum, it) => sum + it.value, 0);
@@ -142,7 +142,7 @@ function locked(isRefused) {
   document.querySelector("main").hidden = isRefused;
 }
 
-/** Sets up signing in and out. Both reload the page, so that no data of the previous user remains. */
+/** Another user begins with an empty page. */
 function signing() {
   const out = byId("sign-out");
   out.hidden = !sessionStorage.getItem(TOKEN);
@@ -162,7 +162,7 @@ async function begin() {
   for (;;) {
     await refresh().catch(trouble);
     await new Promise((resolve) => setTimeout(resolve, EVERY));
-    // Stop polling while the tab is hidden, because each poll makes this node query all other nodes.
+    // Each poll makes this node query all others, which a tab in the background does not justify.
     if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
   }
 }

@@ -112,7 +112,7 @@ async function loadRows(scan) {
   if (scan !== rowScan) return;
   const shown = columns(scan.rows);
   byId("columns").replaceChildren(row(shown.map(([heading, , className]) => [heading, className]), "th"));
-  // Clear the table first. Otherwise `fill` would keep identical rows of the previous key, whose buttons still refer to that key.
+  // Without this, `fill` would keep equal rows of another key, whose buttons inspect that key.
   byId("rows").replaceChildren();
   fill("rows", scan.rows.map((it) => row(shown.map(([, cell, className]) => [cell(it), className]))), error ? "" : "No rows.");
   offerMore(scan, "more-rows");
@@ -141,7 +141,7 @@ async function countRows() {
   byId("count").disabled = false;
 }
 
-/** The original bytes of each input, which cannot hold binary data or line breaks. They are used until the user edits the input. */
+/** An input cannot hold binary data or line breaks. It stands for these bytes until the user edits it. */
 const exactBytes = new Map();
 
 function setBytes(id, bytes) {

@@ -1,16 +1,16 @@
-// Throughput and latency of each consistency level, computed from the difference between two scrapes of /metrics.
+// Throughput and latency of each level, worked out from two looks at /metrics.
 import { fill, row, shape, time } from "./view.js";
 
 const LEVELS = ["eventual", "session", "bounded", "sla", "strong"];
-/** How long scrapes of /metrics are kept, in seconds. */
+/** Looks at /metrics are kept for so long, seconds. */
 const KEPT = 120;
-/** The period over which rates and latencies are computed, in seconds. */
+/** Figures are those of so many seconds. */
 const WINDOW = 10;
 
-/** The retained scrapes, oldest first, as `{ at, levels }`. */
+/** Earlier looks, oldest first: `{ at, levels }`. */
 const looks = [];
 
-/** Sums the requests, the errors and the latency histogram of each level. */
+/** Sums by level: requests, refusals, and how many took at most so long. */
 function count(samples) {
   const levels = {};
   const of = (name) => (levels[name] ??= { all: 0, refused: 0, within: new Map() });
@@ -28,7 +28,7 @@ function count(samples) {
   return levels;
 }
 
-/** Returns a quantile of the latency between two scrapes, in milliseconds. Interpolates linearly within a histogram bucket. */
+/** The time that this part of all requests took at most, milliseconds; inside a bucket they are taken to be spread evenly. */
 function quantile(part, now, before) {
   const bounds = [...now.within.keys()].sort((a, b) => a - b);
   const until = (bound) => now.within.get(bound) - (before?.within.get(bound) ?? 0);
@@ -46,7 +46,7 @@ function quantile(part, now, before) {
   return undefined;
 }
 
-/** Draws a sparkline of a level's requests per second. */
+/** Requests a second between each two looks, as a line. */
 function spark(level) {
   const each = looks.slice(1).map((look, at) => {
     const before = looks[at];
@@ -58,7 +58,7 @@ function spark(level) {
   return shape("svg", frame, shape("polyline", { points: points.join(" ") }));
 }
 
-/** Shows the recent throughput, latency and error rate of each level. */
+/** Shows what every level did lately. */
 export function figures(samples) {
   const at = performance.now() / 1000;
   const levels = count(samples);

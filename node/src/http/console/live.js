@@ -1,13 +1,13 @@
-// Shows named consumers, and the live changes of one keyspace. It polls, because `EventSource` cannot send an access token.
+// Named consumers, and the changes of one keyspace as they happen. Not by `EventSource`, which can show no token.
 import { call } from "./api.js";
 import { byId, fill, link, offer, preview, row, say, text, time } from "./view.js";
 
-/** The maximum number of changes that are shown. */
+/** Changes that are shown. */
 const SHOWN = 20;
-/** How long a call waits for a change, and the pause before a retry, in milliseconds. */
+/** Milliseconds that a call waits for a change, and between two tries. */
 const [WAIT, PAUSE] = [5000, 1000];
 
-/** Increases whenever the user selects a keyspace, which ends the polling loop of the previous selection. */
+/** Counts the clicks: a loop ends when it is not the newest any more. */
 let newest = 0;
 
 function holds(change) {
@@ -37,7 +37,7 @@ async function follow(keyspace, number) {
     } catch (error) {
       if (number !== newest) return;
       say("following", error.message, "bad");
-      // Restart from the current time, because only the newest changes are shown anyway.
+      // Only the newest are shown anyway.
       if (error.refusal?.reason === "CURSOR_TOO_OLD") cursor = undefined;
       await new Promise((resolve) => setTimeout(resolve, PAUSE));
     }
@@ -65,7 +65,7 @@ function consumer({ name, spec, slices }) {
   return row([name, follows, each("node") || "no active workers", [lag, "n"], [String(sum("failing")), "n"], [dead, sum("dead") || each("trouble") ? "bad" : ""]]);
 }
 
-/** Shows the consumers. Listing them counts as a request in the metrics, so it is skipped if the metrics show no consumer. */
+/** Shows the consumers. They are asked for only where metrics name one, since that counts as a request. */
 export async function consumers(metrics) {
   const any = metrics.some((it) => it.name === "hansa_consumer_lag_seconds");
   try {

@@ -1,13 +1,13 @@
-// Draws a map with the local region in the center. The distance to each other region grows with its round-trip time.
+// The regions around this one, as far away as their round trips are long.
 import { row, shape, time } from "./view.js";
 
 const WIDTH = 560;
-/** The height of the map. Up to two other regions fit on one line with the local region. */
+/** Two others stand in a line with this one. */
 const height = (others) => (others > 2 ? 300 : 90);
 const NEAR = 85;
 const FAR = 125;
 
-/** Combines the peers of each region into one entry, with their shortest round-trip time and their largest lag. */
+/** Peers of one region as one. */
 function regions(peers) {
   const found = new Map();
   for (const peer of peers) {
@@ -49,7 +49,7 @@ export function map(status) {
   matrix(status, others);
 }
 
-/** Fills the table of the measured round-trip times between all pairs of regions. */
+/** All regions against all, as their nodes measured it. */
 function matrix(status, others) {
   const names = [status.region, ...others.map((it) => it.name)];
   const trips = new Map(status.trips.map((it) => [`${it.from} ${it.to}`, Number(it.rtt_us) / 1000]));

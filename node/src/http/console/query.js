@@ -44,7 +44,7 @@ export async function compare(where) {
   byId("answers").replaceChildren();
   byId("whole-value").hidden = true;
   byId("comparison").hidden = false;
-  // Read sequentially, so that the reads do not delay each other.
+  // One after the other, so that the reads do not delay each other.
   for (const level of LEVELS) {
     try {
       const [reply, took] = await timed("get", where, level);

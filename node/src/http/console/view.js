@@ -58,7 +58,7 @@ export function offer(id, options) {
   if (options.some(([value]) => value === selected)) list.value = selected;
 }
 
-/** A label, such as "empty", that is shown in place of user data and is styled differently. */
+/** A word of the console that appears in the place of a user's data. */
 export const tag = (words) => element("span", "tag", words);
 
 /** Bytes as a string. */
