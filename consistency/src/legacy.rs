@@ -65,6 +65,7 @@ mod message;
 mod replica;
 mod request;
 
+pub use crate::unstable::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use message::{Envelope, Message};
 pub use replica::Effect;
 pub use request::{Answer, Command, Reason, Refusal, Reply, Request, Scan};

@@ -1,4 +1,9 @@
 //! The size limits, intervals and timeouts of the core, each with its unit and its reason.
+//!
+//! `limits/batches.rs` and `limits/caps.rs` have the sizes that tests can lower.
+
+pub(crate) mod batches;
+pub(crate) mod caps;
 
 /// Longest partition key plus sort key, bytes. Keys are held in memory by open operations.
 pub const KEY_BYTES_MAX: usize = 4096;

@@ -8,7 +8,6 @@
 //! | `transfer.rs` | Copying a shard's state to another replica |
 //! | `repair.rs` | Comparing and repairing rows |
 //! | `format1.rs` | Recovering votes in stored format 1 |
-//! | `request_ids.rs` | Sending the request IDs of strong values as differences |
 
 use std::sync::Arc;
 
@@ -24,16 +23,16 @@ use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 mod format1;
 mod repair;
-mod request_ids;
 mod seal;
 mod transfer;
 
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 #[doc(hidden)]
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::{Envelope, Message};
 pub use format1::{Handover, HandoverRest, Readmit};
 pub use repair::{Repair, secret};
-pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 

@@ -58,16 +58,12 @@
 //! | `rows.rs` | Reading and merging rows |
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
-//! | `batches.rs` | The sizes that divide long work into steps |
-//! | `caps.rs` | The caps on queues and tables |
 //! | `audit.rs` | A comparison of the state in memory with the store, for tests |
 //! | `status.rs` | The status that operators see |
 
 mod admission;
 mod audit;
-mod batches;
 mod bookkeeping;
-mod caps;
 mod damage;
 mod dispatch;
 mod eventual;
@@ -98,18 +94,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Reader};
 use crate::topology::Topology;
-use crate::unstable::{Effect, Envelope, Message, Reason, Refusal};
+use crate::unstable::{Effect, Envelope, Message, Reason, Refusal, TaskKind};
 use crate::version::{Ballot, Origin};
 
-pub use batches::BatchSizes;
-pub use dispatch::prefetch::BackgroundTask;
+pub use crate::limits::batches::BatchSizes;
+pub use crate::unstable::{BackgroundTask, KEYSPACE_LOST};
 pub(crate) use logs::history::{LogPosition, history_begin};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
@@ -118,7 +112,6 @@ use membership::reconfigure::{configured, moving};
 #[doc(hidden)]
 pub use membership::rejoin::lost::discard::{Discard, only_voter_shards};
 pub use membership::rejoin::lost::obstacle::Obstacle;
-pub use membership::rejoin::lost::unrecoverable::KEYSPACE_LOST;
 use membership::rejoin::start;
 pub use membership::rejoin::start::{Standing, next_start};
 pub use membership::rejoin::stores::outliving;
@@ -177,8 +170,6 @@ enum Timer {
     Answered,
     /// Runs periodic maintenance.
     Maintenance,
-    /// Continues tombstone collection.
-    Collect,
     Deadline(JobId),
     /// A session request has waited locally for long enough to be forwarded.
     Forward(JobId),
@@ -192,12 +183,8 @@ enum Timer {
     Seals,
     /// Retries the consensus on the next configuration.
     Chain,
-    /// Continues rebalancing.
-    Move,
-    /// Reads the next rows for repair to compare.
-    Repair,
-    /// Continues the scan for unsettled slots after a restart, from this key.
-    Slots(Bytes),
+    /// Work that scans the store.
+    Task(TaskKind),
 }
 
 /// The identity of this node, which is fixed until it restarts.

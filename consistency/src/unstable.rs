@@ -5,9 +5,10 @@
 //! | --- | --- |
 //! | `request.rs`, `refusal.rs` | Client requests, replies and errors |
 //! | `message.rs`, `history.rs` | Messages between nodes |
-//! | `event.rs`, `effect.rs` | The inputs and outputs of a step |
+//! | `event.rs`, `effect.rs`, `task.rs` | The inputs and outputs of a step |
 //! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
+//! | `request_ids.rs` | Sending the request IDs of strong values as differences |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
@@ -22,6 +23,8 @@ mod keyspaces;
 mod message;
 mod refusal;
 mod request;
+mod request_ids;
+mod task;
 
 pub use durability::{BatchSequence, DiskProgress, EarlyRelease};
 pub use effect::Effect;
@@ -29,5 +32,8 @@ pub use event::Event;
 pub(crate) use history::HistoryRun;
 pub use history::{History, HistoryPage, HistoryRequest};
 pub use message::{Envelope, Message};
-pub use refusal::{Reason, Refusal};
+pub use refusal::{KEYSPACE_LOST, Reason, Refusal};
 pub use request::{Answer, Command, Reply, Request, Scan};
+pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
+pub use task::BackgroundTask;
+pub(crate) use task::TaskKind;

@@ -24,6 +24,7 @@
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
 //! | [`docs`] | Each document has one title, and links and file names resolve. |
 //! | [`extensible`] | New public structs and enums are `#[non_exhaustive]`. |
+//! | [`legacy`] | Only the `legacy` modules use deprecated items. |
 //! | [`mutants`] | The documented tables of mutants match the code. |
 //! | [`scripts`] | Scenario scripts have unique names. |
 //!
@@ -34,6 +35,7 @@ mod cargo;
 mod crates;
 mod docs;
 mod extensible;
+mod legacy;
 mod modules;
 mod mutants;
 mod purity;
@@ -87,6 +89,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(docs::check(tree));
     violations.extend(mutants::check(tree));
     violations.extend(scripts::check(tree));
+    violations.extend(legacy::check(sources));
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));
     violations.extend(modules::check(sources, arrows::LAYERS));

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Refusal, Reply, Request};
+use super::{DetachedRequestIds, Refusal, Reply, Request, RequestIdDecoder};
 use crate::clock::Hlc;
 use crate::codec::Decoded;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Delegate, Delegated, DetachedRequestIds, Handover, Heartbeat, Prefix, Readmit,
-    Receiver, Repair, RequestIdDecoder, Run, Sealing, Snapshot, Statement, Transfer, Vote,
+    Append, Delegate, Delegated, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run,
+    Sealing, Snapshot, Statement, Transfer, Vote,
 };
 use crate::register::{Batch, Combined, Promise, ReadAnswer, StrongValue};
 use crate::roster::{Decree, Version};

@@ -23,7 +23,7 @@
 //! | `prefetch.rs`, `prefetch_reader.rs` | Predictions of the records that a step reads |
 
 mod links;
-pub(super) mod prefetch;
+mod prefetch;
 mod prefetch_reader;
 mod requests;
 
@@ -33,13 +33,12 @@ use crate::effect::Note;
 use crate::key::NodeId;
 use crate::layout;
 use crate::port::{Damaged, Family, Reader};
-use crate::unstable::{Effect, Envelope, Event, History, Message};
+use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
 
 use super::internal_events::InternalEvent;
 use super::sessions::time::HeartbeatTime;
 use super::step::Turn;
 use super::{Replica, Timer};
-use prefetch::BackgroundTask;
 
 impl Replica {
     /// Loads the state that earlier runs stored. The order matters, because each part can depend on the parts loaded before it.
@@ -105,8 +104,8 @@ impl Replica {
         let now = self.time_of(now, &event);
         let mut turn = Turn::new(now, reader);
         turn.reuse(std::mem::take(&mut self.buffers));
-        if let Event::Task(BackgroundTask(timer)) = &event {
-            self.on_timer(&mut turn, timer.clone());
+        if let Event::Task(task) = &event {
+            self.on_timer(&mut turn, Timer::Task(task.0.clone()));
         }
         self.run_timers(&mut turn, tasks);
         match event {
@@ -300,9 +299,9 @@ impl Replica {
             let Some((_, timer)) = self.timers.pop_first() else {
                 return;
             };
-            match &mut tasks {
-                Some(tasks) if BackgroundTask::is_for(&timer) => tasks.push(BackgroundTask(timer)),
-                _ => self.on_timer(turn, timer),
+            match (timer, &mut tasks) {
+                (Timer::Task(task), Some(tasks)) => tasks.push(BackgroundTask(task)),
+                (timer, _) => self.on_timer(turn, timer),
             }
         }
     }
@@ -315,7 +314,7 @@ impl Replica {
                 self.serve_held_back(turn);
             }
             Timer::Maintenance => self.on_maintenance_timer(turn),
-            Timer::Collect => self.on_collect_timer(turn),
+            Timer::Task(TaskKind::Collect) => self.on_collect_timer(turn),
             Timer::Deadline(id) => self.on_deadline(turn, id),
             Timer::Forward(id) => self.on_forward_timer(turn, id),
             Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
@@ -323,9 +322,9 @@ impl Replica {
             Timer::Read(round) => self.on_read_timer(turn, round),
             Timer::Seals => self.on_seal_timer(turn),
             Timer::Chain => self.advance_chain(turn),
-            Timer::Move => self.on_move_timer(turn),
-            Timer::Repair => self.on_repair_timer(turn),
-            Timer::Slots(from) => self.scan_unsettled_slots(turn, &from),
+            Timer::Task(TaskKind::Move) => self.on_move_timer(turn),
+            Timer::Task(TaskKind::Repair) => self.on_repair_timer(turn),
+            Timer::Task(TaskKind::Slots(from)) => self.scan_unsettled_slots(turn, &from),
         }
         self.process_internal_events(turn);
     }

@@ -16,9 +16,9 @@ use crate::message::{Echo, Place, Seen};
 use crate::roster::Version;
 use crate::version::{Origin, Seq};
 
-use super::caps::Caps;
 use super::tally::{StatementCursor, since};
 use super::trips::Trips;
+use crate::limits::caps::Caps;
 
 /// The time after which an unanswered pull may be repeated.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);

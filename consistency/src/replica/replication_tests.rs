@@ -30,7 +30,7 @@ use crate::record::{Change, Entry};
 use crate::request::Level;
 use crate::session::Context;
 use crate::topology::{Keyspace, Mixing, ValueType};
-use crate::unstable::{Command, Event, Reply, Request};
+use crate::unstable::{Command, Event, Reply, Request, TaskKind};
 use crate::value::State;
 use crate::version::{Dot, Seq, Stamp, Tag};
 
@@ -788,7 +788,7 @@ fn finished_requests_leave_no_timer() {
     assert_eq!(
         left,
         [
-            Timer::Collect,
+            Timer::Task(TaskKind::Collect),
             Timer::Heartbeat,
             Timer::Maintenance,
             Timer::Answered

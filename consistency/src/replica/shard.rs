@@ -20,12 +20,12 @@ use crate::roster::{Member, Roster, Version};
 use crate::unstable::{Refusal, Reply};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
-use super::caps::Caps;
 use super::own_entries::OwnEntries;
 use super::peer::LaggingShard;
 use super::pending::JobId;
 use super::seals::Seals;
 use super::tally::ShardTotals;
+use crate::limits::caps::Caps;
 
 /// This node's positions in one origin's log of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

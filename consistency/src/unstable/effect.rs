@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::BackgroundTask;
 use crate::effect::Note;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::port::Write;
-use crate::replica::BackgroundTask;
 use crate::unstable::{Envelope, Refusal, Reply};
 use crate::version::{Origin, Seq};
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use super::BackgroundTask;
 use crate::configuration::{Configuration, Proposal};
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
-use crate::replica::{BackgroundTask, BatchSizes};
+use crate::limits::batches::BatchSizes;
 use crate::unstable::{Envelope, Request};
 use crate::version::ShardEpoch;
 

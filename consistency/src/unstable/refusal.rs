@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::replica::KEYSPACE_LOST;
 use crate::request::Applied;
 use crate::session::Context;
+
+/// The message of the error for a shard whose only voter lost its data. It is part of the peer protocol, and must not change.
+pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
+    replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
 
 /// The reason for an error. The names are stable, because clients branch on them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]

@@ -1,4 +1,4 @@
-//! Tests that exceed the core's *caps*, the size limits listed in `replica/caps.rs`, and then continue or restart. They cover the caps
+//! Tests that exceed the core's *caps*, the size limits listed in `limits/caps.rs`, and then continue or restart. They cover the caps
 //! whose effects random simulation does not check.
 
 use std::ops::Bound;

@@ -118,10 +118,15 @@ pub(crate) const CRATES: &[CrateRule] = &[
     CrateRule {
         name: "hansa-compat",
         ours: &[
+            "hansa-backup",
             "hansa-certs",
             "hansa-client",
             "hansa-consistency",
             "hansa-jepsen",
+            "hansa-jepsen-bench",
+            "hansa-jepsen-check",
+            "hansa-jepsen-cluster",
+            "hansa-jepsen-sim",
             "hansa-linkproxy",
             "hansa-node",
             "hansa-proto",
@@ -174,9 +179,11 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["configuration", "register"],
             // The core's external interface.
             &["message", "request"],
-            &["effect", "event", "port"],
+            &["effect", "port"],
+            &["unstable"],
             &["replica"],
             &["changes"],
+            &["legacy"],
         ],
     ),
     (
@@ -216,6 +223,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["grpc"],
             &["configuration"],
             &["salvage", "server"],
+            &["legacy"],
         ],
     ),
 ];

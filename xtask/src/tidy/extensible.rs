@@ -1,4 +1,4 @@
-//! New public structs and enums must be able to grow without breaking programs that use them.
+//! New public structs and enums must be able to grow without breaking programs that use them. The `unstable` modules are exempt.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -55,7 +55,7 @@ pub(crate) fn imports(program: &str) -> Released {
 pub(crate) fn check(sources: &Sources, released: &Released) -> Vec<Violation> {
     let mut violations = Vec::new();
     for source in sources.files.iter().filter(|it| !it.is_test) {
-        if EXEMPT.contains(&source.package.as_str()) {
+        if EXEMPT.contains(&source.package.as_str()) || source.path.contains("/src/unstable/") {
             continue;
         }
         for name in exhaustive_types(&source.syntax.items) {

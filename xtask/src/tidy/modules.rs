@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
-use syn::{Item, UseTree};
+use syn::{Item, ItemUse, UseTree, Visibility};
 
 use super::arrows::Layers;
 use super::source::{Source, Sources, attributes, is_test_only};
@@ -242,6 +242,7 @@ fn in_items(items: &[Item], depth: usize, uses: &mut Vec<RootNameUse>) {
                 let inside = module.content.as_ref().map(|(_, items)| items.as_slice());
                 in_items(inside.unwrap_or_default(), depth + 1, uses);
             }
+            Item::Use(it) if is_released_path(it) => {}
             other => in_tokens(other.to_token_stream(), depth, uses),
         }
     }
@@ -309,4 +310,10 @@ fn is_comma(token: &TokenTree) -> bool {
 
 fn is_colon(token: Option<&TokenTree>) -> bool {
     matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == ':')
+}
+
+/// Whether an item re-exports from `legacy`. That only keeps a released path valid, and is not a dependency.
+fn is_released_path(item: &ItemUse) -> bool {
+    let path = item.tree.to_token_stream().to_string();
+    matches!(item.vis, Visibility::Public(_)) && path.starts_with("crate :: legacy ::")
 }

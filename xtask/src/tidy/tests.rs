@@ -751,6 +751,15 @@ fn scripts_in_different_folders_must_have_different_names() {
 }
 
 #[test]
+fn only_legacy_modules_and_their_released_paths_may_use_deprecated_items() {
+    let code = "//! Keys.\n#[allow(deprecated)]\npub use crate::legacy::Old;\n#[allow(deprecated)]\npub struct Key;\n";
+    assert_eq!(
+        found(&[("consistency/src/key.rs", code)]),
+        ["consistency/src/key.rs:4: legacy"]
+    );
+}
+
+#[test]
 fn new_public_types_must_be_non_exhaustive() {
     let code = "//! Keys.\npub struct Key;\npub enum New { A }\npub struct Open { pub a: u8 }\n\
                 pub struct Closed { a: u8 }\n#[non_exhaustive]\npub enum Growing { A }\n\

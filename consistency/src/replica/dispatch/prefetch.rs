@@ -22,13 +22,13 @@ use crate::message::{Fetch, Prefix, Repair, Run, Snapshot, Transfer, Votes};
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::request::Level;
-use crate::unstable::{Command, History, Message, Request, Scan};
+use crate::unstable::{BackgroundTask, Command, History, Message, Request, Scan, TaskKind};
 use crate::version::{Origin, Seq};
 
 use super::prefetch_reader::PrefetchReader;
+use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::range_after;
-use crate::replica::{Replica, Timer};
 
 /// Ranges that are predicted for one step of a background task. Each range costs a round of loading, and a step passes many ranges
 /// only if they are nearly empty.
@@ -36,23 +36,6 @@ const TASK_RANGES_MAX: usize = 16;
 
 /// Bytes of one range whose scan has no limit of its own in bytes. The limit bounds the caller's memory.
 const RANGE_BYTES_MAX: usize = 4 << 20;
-
-/// A timer that is due and that scans the store.
-///
-/// Two equal tasks do the same work, so it is enough to run one of them.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
-pub struct BackgroundTask(pub(super) Timer);
-
-impl BackgroundTask {
-    /// Whether a timer scans the store.
-    pub(super) fn is_for(timer: &Timer) -> bool {
-        matches!(
-            timer,
-            Timer::Collect | Timer::Move | Timer::Repair | Timer::Slots(_)
-        )
-    }
-}
 
 impl Replica {
     /// Requests the records that this node reads to serve a request.
@@ -165,16 +148,16 @@ impl Replica {
     #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         match &task.0 {
-            Timer::Collect => {
+            TaskKind::Collect => {
                 self.prefetch_collection(reads);
                 self.prefetch_tombstone_search(now, reads);
             }
-            Timer::Move => {
+            TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
                 let records = self.batches.shard_deletion_records;
                 prefetch_ranges(ranges, records, RANGE_BYTES_MAX, reads, |_, _| {});
             }
-            Timer::Repair => {
+            TaskKind::Repair => {
                 let (records, bytes) = (
                     self.batches.repair_rows,
                     self.batches.caps.repair_step_bytes,
@@ -183,24 +166,13 @@ impl Replica {
                 let ranges = ranges.map(|(shard, after)| (Family::Data, shard, after));
                 prefetch_ranges(ranges, records, bytes, reads, |_, _| {});
             }
-            Timer::Slots(from) => {
+            TaskKind::Slots(from) => {
                 let (records, bytes) = (self.batches.scanned_slots, RANGE_BYTES_MAX);
                 let range = ScanRange::new(Family::Slot, from.clone(), None, records, bytes);
                 for (row, _) in accepted_rows(range, reads) {
                     prefetch_row(&row, reads);
                 }
             }
-            // These are not tasks.
-            Timer::Heartbeat
-            | Timer::Answered
-            | Timer::Maintenance
-            | Timer::Deadline(_)
-            | Timer::Forward(_)
-            | Timer::Attempt(..)
-            | Timer::Retry(_)
-            | Timer::Read(_)
-            | Timer::Seals
-            | Timer::Chain => {}
         }
     }
 

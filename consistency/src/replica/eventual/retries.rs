@@ -19,8 +19,8 @@ use crate::session::Context;
 use crate::unstable::{Answer, Reason, Refusal, Reply, Request};
 use crate::version::Dot;
 
+use crate::limits::caps::Caps;
 use crate::replica::Replica;
-use crate::replica::caps::Caps;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::PendingReply;

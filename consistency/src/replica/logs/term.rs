@@ -180,8 +180,8 @@ impl Replica {
         })
     }
 
-    /// Returns the seal state after learning that a ballot was chosen. Removes the unapplied entries from lower ballots,
-    /// which may be void. A majority has the valid ones.
+    /// Records that a ballot was chosen, and returns the new seal state. Removes unapplied entries of lower ballots, because they may
+    /// be void. This is safe because a majority has stored every valid entry.
     pub(crate) fn seal_after_choice(
         &mut self,
         turn: &mut Turn<'_>,

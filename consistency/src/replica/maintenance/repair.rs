@@ -40,7 +40,7 @@ use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
-use crate::unstable::Message;
+use crate::unstable::{Message, TaskKind};
 use crate::version::Seq;
 
 mod damaged;
@@ -437,7 +437,7 @@ impl Replica {
         let urgent = repairs.passes.iter().any(|pass| pass.urgent);
         repairs.stepping = true;
         let at = repairs.pace.schedule(turn.now.monotonic, urgent);
-        self.set_timer(at, Timer::Repair);
+        self.set_timer(at, Timer::Task(TaskKind::Repair));
     }
 
     /// The shards that the next step reads, each with the key after which the step starts.

@@ -48,7 +48,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, Watermark};
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
-use crate::unstable::Message;
+use crate::unstable::{Message, TaskKind};
 use crate::value::State;
 use crate::version::{Ballot, Origin, Seq};
 
@@ -131,8 +131,9 @@ impl Replica {
     /// Sets the collection timer.
     pub(crate) fn schedule_collection(&mut self, at: Duration) {
         let before = std::mem::replace(&mut self.maintenance.collection.due, at);
-        self.timers.remove(&(before, Timer::Collect));
-        self.set_timer(at, Timer::Collect);
+        self.timers
+            .remove(&(before, Timer::Task(TaskKind::Collect)));
+        self.set_timer(at, Timer::Task(TaskKind::Collect));
     }
 
     fn advance_collection(&mut self, turn: &mut Turn<'_>) {

@@ -248,7 +248,8 @@ impl Replica {
             return;
         };
         peer.record_heartbeat(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
-        // After a reconnect, a heartbeat may arrive after newer ones. Its log ends and its vouching are valid only up to its own clock.
+        // After a reconnect, an old heartbeat may arrive after newer ones. Its log positions are valid only up to its own timestamp,
+        // so lower the peer's closed timestamp to that time.
         if heartbeat.votes && !self.rules.broken(Mutant::OvertakenBelieved) {
             peer.cap_closed_timestamp(hlc);
         }

@@ -21,7 +21,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
 use crate::request::Level;
-use crate::unstable::{Command, Request};
+use crate::unstable::{Command, Request, TaskKind};
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Requester};
@@ -96,7 +96,7 @@ impl Replica {
             }
             (Ok(()), Some(next)) if !self.rules.broken(Mutant::SlotScanEndsAfterBatch) => {
                 let at = turn.now.monotonic + Duration::from_millis(RECOVERY_SLOTS_MS);
-                self.set_timer(at, Timer::Slots(next));
+                self.set_timer(at, Timer::Task(TaskKind::Slots(next)));
             }
             (Ok(()), _) => {}
         }

@@ -32,7 +32,7 @@ use crate::replica::stored::{delete_after, read_meta, read_named};
 use crate::replica::{Replica, Timer};
 use crate::request::Level;
 use crate::topology::Topology;
-use crate::unstable::Request;
+use crate::unstable::{Request, TaskKind};
 
 /// The column families in which a shard has records, in the order in which they are deleted.
 const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];
@@ -498,10 +498,10 @@ impl Replica {
 
     fn schedule_move(&mut self, at: Duration) {
         self.timers
-            .remove(&(self.membership.moving.due, Timer::Move));
+            .remove(&(self.membership.moving.due, Timer::Task(TaskKind::Move)));
         if self.has_stage() || !self.membership.moving.leaving.is_empty() {
             self.membership.moving.due = at;
-            self.set_timer(at, Timer::Move);
+            self.set_timer(at, Timer::Task(TaskKind::Move));
         }
     }
 

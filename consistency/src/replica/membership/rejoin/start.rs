@@ -47,7 +47,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::request::Level;
 use crate::topology::Topology;
-use crate::unstable::{Message, Request};
+use crate::unstable::{Message, Request, TaskKind};
 use crate::version::ShardEpoch;
 
 use crate::replica::internal_events::InternalEvent;
@@ -297,7 +297,10 @@ impl Replica {
         self.schedule_heartbeats(turn);
         self.schedule_maintenance(turn);
         self.schedule_collection(turn.now.monotonic);
-        self.set_timer(turn.now.monotonic, Timer::Slots(Bytes::new()));
+        self.set_timer(
+            turn.now.monotonic,
+            Timer::Task(TaskKind::Slots(Bytes::new())),
+        );
         self.start_seal_checks(turn);
         self.begin_stage(turn);
     }

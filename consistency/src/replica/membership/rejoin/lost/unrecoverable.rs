@@ -19,12 +19,8 @@ use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::request::Level;
-use crate::unstable::{Reason, Refusal, Request};
+use crate::unstable::{KEYSPACE_LOST, Reason, Refusal, Request};
 use crate::version::Origin;
-
-/// The message of the error for a shard whose only voter lost its data. It is part of the peer protocol, and must not change.
-pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
-    replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
 
 /// The shards that are recorded as unrecoverable. For each shard, a flag shows whether any data of its keyspace survived.
 #[derive(Debug, Default)]

@@ -1,0 +1,23 @@
+//! Background work that a step returns to its caller, so that the caller can load the records first.
+
+use bytes::Bytes;
+
+/// A timer that is due and that scans the store.
+///
+/// Two equal tasks do the same work, so it is enough to run one of them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub struct BackgroundTask(pub(crate) TaskKind);
+
+/// The work of a task.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum TaskKind {
+    /// Continues tombstone collection.
+    Collect,
+    /// Continues rebalancing.
+    Move,
+    /// Reads the next rows for repair to compare.
+    Repair,
+    /// Continues the scan for unsettled slots after a restart, from this key.
+    Slots(Bytes),
+}
