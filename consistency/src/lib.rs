@@ -2,8 +2,8 @@
 //! one deterministic state machine.
 //!
 //! The core makes every decision that affects consistency, but it has no clock, I/O, threads or randomness of its own.
-//! The caller passes the time, one [event](event::Event) and a read-only [view of the store](port::Reader) to
-//! [`replica::Replica::handle`]. The step returns an ordered list of [effects](effect::Effect), such as "write these
+//! The caller passes the time, one *event* and a read-only [view of the store](port::Reader) to
+//! `Replica::handle`. That call is a *step*. It returns an ordered list of *effects*, such as "write these
 //! records" or "send this message". In production, the node's driver executes the effects with real disks and sockets.
 //! In tests, the simulator executes them in virtual time, so both run the same protocol code.
 //!
@@ -26,7 +26,7 @@
 //! - Any two states of a row can be merged. Replicas that have applied the same writes have the same rows, regardless
 //!   of order and duplicates.
 //! - A message or reply that depends on a write leaves the node only after the write is durable. The caller must
-//!   enforce this rule; see [`effect`].
+//!   enforce this rule; see `unstable/durability.rs`.
 //!
 //! # Reading order
 //!
@@ -42,9 +42,9 @@
 //! | [`session`] | Session tokens |
 //! | [`quorum`] | Quorum arithmetic |
 //! | [`register`] | The Paxos rules of strong operations |
-//! | [`request`] | Client requests, replies and errors |
-//! | [`message`] | Messages between nodes |
-//! | [`event`], [`effect`], [`port`] | The inputs and outputs of a step |
+//! | `unstable` | Requests, messages, events and effects: the inputs and outputs of a step |
+//! | [`request`], [`message`] | The parts of requests and of messages |
+//! | [`port`] | The interface to storage |
 //! | [`replica`] | The state machine, which combines the other modules |
 //! | [`changes`] | Change streams, which read the replication logs |
 //!
@@ -59,6 +59,8 @@
 //! | [`tombstone`] | Messages of tombstone collection |
 //! | [`sketch`] | Set reconciliation, which finds the rows that differ between two replicas |
 //! | [`layout`], [`codec`] | Storage keys and the encoding of stored values |
+//! | [`effect`] | The rare code paths that a step reports |
+//! | `legacy` | Deprecated items of earlier releases |
 //! | [`limits`] | Size limits, intervals and timeouts |
 //! | [`mutants`] | Deliberate bugs that verify the tests |
 
