@@ -228,8 +228,8 @@ impl Error {
             return self;
         }
         let message = format!(
-            "an earlier attempt may have been applied, so check the data before writing again; \
-             the last attempt failed: {} ({})",
+            "an earlier attempt may have been applied, so retry with the same request ID, or check the data \
+             before a new write; the last attempt failed: {} ({})",
             self.message(),
             self.reason()
         );

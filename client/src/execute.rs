@@ -135,7 +135,7 @@ impl CallProgress {
                 ErrorKind::Indeterminate,
                 Applied::Maybe,
                 "the deadline passed before the outcome was known: the write may have been \
-                 applied, so check the data before writing again",
+                 applied, so retry it with the same request ID, or check the data before a new write",
             )
         } else if self.sent.load(Ordering::Relaxed) {
             (

@@ -21,7 +21,9 @@ fn advice(names: &Names, id: KeyspaceId) -> String {
         .keyspace_names(id)
         .is_some_and(|it| it.part_of.is_some());
     let has_parts = names.keyspaces().iter().any(|it| it.part_of == Some(id));
-    if id == KeyspaceId(0) || names.holds_keys(id) || is_part || has_parts {
+    // A cluster of one node has also lost the only vote on its configuration.
+    let is_alone = names.members().count() == 1;
+    if is_alone || id == KeyspaceId(0) || names.holds_keys(id) || is_part || has_parts {
         return "This keyspace cannot be dropped, so restore its backup into a new cluster with a \
                 different cluster ID"
             .to_owned();
@@ -162,6 +164,20 @@ mod tests {
                    { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
         keyspaces = [{ name = "carts", type = "register" },
                      { name = "drafts", type = "register", regions = ["eu"] }]"#;
+
+    #[test]
+    fn only_a_cluster_with_another_node_is_advised_to_drop_the_keyspace() {
+        let advice_for = |file: &str| {
+            let names = TopologySpec::from_text("t".as_ref(), file)
+                .unwrap()
+                .names()
+                .unwrap();
+            advice(&names, KeyspaceId(1))
+        };
+        assert!(advice_for(FILE).contains("--purge drafts"));
+        let second_region = FILE.lines().find(|it| it.contains("b:1")).unwrap();
+        assert!(advice_for(&FILE.replace(second_region, "]")).contains("into a new cluster"));
+    }
 
     /// Whether a change is rejected after node `a` has lost the keyspace `drafts`.
     fn is_rejected(set: &str, purge: &[String]) -> bool {
