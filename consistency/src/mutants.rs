@@ -763,6 +763,8 @@ rules! {
     HeldVoteSkipsSequenceFile: Simulator;
     /// A batch lacks the log positions that its steps have changed.
     BatchOmitsLogPositions: Simulator;
+    /// The records that a request reads are not predicted.
+    RequestNotPredicted: Simulator;
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -9,6 +9,19 @@ use bytes::Bytes;
 #[non_exhaustive]
 pub struct BackgroundTask(pub(crate) TaskKind);
 
+impl BackgroundTask {
+    /// The kind of work, for logs and tests.
+    #[doc(hidden)]
+    pub fn name(&self) -> &'static str {
+        match self.0 {
+            TaskKind::Collect => "collect_task",
+            TaskKind::Move => "move_task",
+            TaskKind::Repair => "repair_task",
+            TaskKind::Slots(_) => "slots_task",
+        }
+    }
+}
+
 /// The work of a task.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TaskKind {

@@ -161,7 +161,7 @@ fn a_full_conflict_log_keeps_the_newest_conflicts_across_a_restart() {
 #[test]
 fn every_session_learns_of_its_lost_writes_when_the_list_of_gaps_overflows() {
     let mut play = Play::new(Rules::default());
-    run_all(&mut play, &["found a,b,c", "tick 2s"]);
+    run_all(&mut play, &["propose a first", "tick 2s"]);
     let losses = GAPS_MAX + 2;
     for loss in 0..losses {
         run_all(&mut play, &["isolate b", "tick 4s"]);

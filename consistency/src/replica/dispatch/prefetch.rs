@@ -19,6 +19,7 @@ use crate::limits::{
     COLLECT_ROW_BYTES, SCAN_BYTES_MAX, SCAN_VISITED_MAX, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES,
 };
 use crate::message::{Fetch, Prefix, Repair, Run, Snapshot, Transfer, Votes};
+use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::request::Level;
@@ -41,7 +42,9 @@ impl Replica {
     /// Requests the records that this node reads to serve a request.
     #[doc(hidden)]
     pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
-        if !self.shards.contains_key(&request.command.shard()) {
+        if !self.shards.contains_key(&request.command.shard())
+            || self.rules.broken(Mutant::RequestNotPredicted)
+        {
             return;
         }
         match &request.command {

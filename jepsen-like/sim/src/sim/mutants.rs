@@ -373,7 +373,11 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::SessionServedUncovered
         | Mutant::PageNotInToken
         | Mutant::RepeatNotInToken => Some(Shape::Wandering),
-        Mutant::UncommittedNotCounted => Some(Shape::Busy),
+        Mutant::UncommittedNotCounted
+        | Mutant::PendingReadIgnored
+        | Mutant::ReplyOvertakesBatch
+        | Mutant::StoredClaimIgnored => Some(Shape::Busy),
+        Mutant::ClockClaimIgnored => Some(Shape::Contended),
         Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
         Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),
         Mutant::LogEachStart => Some(Shape::Old),
@@ -410,6 +414,23 @@ mod tests {
         let caught = Candidate::of(Mutant::VoteBeforeSequence).catch(2).unwrap();
         let mut properties = caught.also.iter().chain([&caught.by]);
         assert!(properties.any(|it| it == "early_messages"), "{caught:?}");
+    }
+
+    #[test]
+    fn every_mutant_of_the_durability_rules_and_predictions_is_detected() {
+        for (mutant, property) in [
+            (Mutant::PendingReadIgnored, "early_messages"),
+            (Mutant::ReplyOvertakesBatch, "early_messages"),
+            (Mutant::ClockClaimIgnored, "early_messages"),
+            (Mutant::StoredClaimIgnored, "early_messages"),
+            (Mutant::IdleVoteSkipsSequenceFile, "early_messages"),
+            (Mutant::OwnVoteSkipsSequenceFile, "early_messages"),
+            (Mutant::HeldVoteSkipsSequenceFile, "early_messages"),
+            (Mutant::BatchOmitsLogPositions, "audit"),
+            (Mutant::RequestNotPredicted, "predictions"),
+        ] {
+            assert!(violates(mutant, property, 60), "{mutant:?}");
+        }
     }
 
     #[test]

@@ -124,8 +124,8 @@ pub struct Node {
     /// Whether its last step was the first since startup to request votes after a data loss.
     pub(super) begins_vote_recovery: bool,
     has_requested_votes: bool,
-    /// The check of the predicted reads, if this run has it.
-    pub(super) predictions: Option<Predictions>,
+    /// The check of the predicted reads.
+    pub(super) predictions: Predictions,
     /// The messages that left before a sync.
     pub(super) early: EarlyMessages,
     /// The active disk fault.
@@ -192,7 +192,7 @@ impl Node {
             check_due_us: 0,
             begins_vote_recovery: false,
             has_requested_votes: false,
-            predictions: None,
+            predictions: Predictions::default(),
             early: EarlyMessages::default(),
             disk_fault: DiskFault::Healthy,
             stranded: false,

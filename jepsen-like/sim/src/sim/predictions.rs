@@ -16,26 +16,25 @@ use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
 use super::disk::Disk;
 
-/// Whether a step for this kind of event may read records of this family without a prediction.
+/// Whether a step for this request, message or task may read records of this family without a prediction.
 fn is_excused(event: &str, family: Family) -> bool {
-    if family != Family::Ledger
-        && !matches!(event, "chain" | "readmit" | "handover" | "roster")
-        && std::env::var_os("UNP").is_some()
-    {
-        let b = std::backtrace::Backtrace::force_capture().to_string();
-        let f: Vec<&str> = b
-            .lines()
-            .filter(|l| {
-                l.contains("hansa_consistency::replica::")
-                    && !l.contains("step::Turn")
-                    && !l.contains("closure")
-                    && !l.contains("dispatch::<")
-            })
-            .map(|l| l.rsplit("::").next().unwrap())
-            .collect();
-        eprintln!("UNPREDICTED {event} {family:?} {}", f.join("<"));
+    match (event, family) {
+        // Recording a conflict reads the newest records of the conflict log, which were written recently.
+        (_, Family::Ledger) => true,
+        // A retry of a write reads the log entry of the first attempt, which is recent.
+        (
+            "put" | "delete" | "replace" | "increment" | "add_element" | "remove_element"
+            | "add_item" | "atomic" | "forward",
+            Family::Log,
+        ) => true,
+        // Stored format 1 recovers votes and ends logs with these messages. A heartbeat can carry a roster.
+        ("readmit" | "handover" | "roster", _) | ("heartbeat", Family::Log | Family::Data) => true,
+        // A new configuration, a new epoch or a seal is rare. It restarts the operations in progress, or applies the end of a log.
+        ("chain" | "transfer" | "seal", _) => true,
+        // These predictions only estimate where the step stops, and which shards or rows it reaches.
+        ("pull" | "collect_task" | "move_task", _) => true,
+        _ => false,
     }
-    true
 }
 
 /// The keys that one prediction has loaded, whether or not they have a record.
@@ -54,13 +53,20 @@ impl Loaded {
     }
 }
 
+/// The node that forwarded a request, if any, and the number of the request.
+type RequestKey = (Option<NodeId>, u64);
+
 /// The predictions of one node.
 #[derive(Debug, Default)]
 pub(super) struct Predictions {
     step: Loaded,
-    /// The records of the requests that have no reply yet, by the node that forwarded each request and its number. Any later step can resume such a request.
-    open_requests: BTreeMap<(Option<NodeId>, u64), Loaded>,
-    violation: RefCell<Option<String>>,
+    /// The records of the requests that have no reply yet. Any later step can resume such a request.
+    open_requests: BTreeMap<RequestKey, Loaded>,
+    /// The request that the current step starts, if any.
+    started: Option<RequestKey>,
+    /// The first read of the current step that was not predicted.
+    missed: RefCell<Option<String>>,
+    violation: Option<String>,
 }
 
 impl Predictions {
@@ -80,21 +86,19 @@ impl Predictions {
         let name = match event {
             Event::Request { id, request } => {
                 replica.predict_request(now, request, &mut loader);
-                self.open_requests
-                    .insert((None, id.0), loader.loaded.clone());
+                self.started = Some((None, id.0));
                 request.command.name()
             }
             Event::Received(envelope) => {
                 replica.predict_message(now, &envelope.message, &mut loader);
                 if let Message::Forward { id, .. } = &envelope.message {
-                    self.open_requests
-                        .insert((Some(envelope.from), *id), loader.loaded.clone());
+                    self.started = Some((Some(envelope.from), *id));
                 }
                 envelope.message.name()
             }
             Event::Task(task) => {
                 replica.predict_task(now, task, &mut loader);
-                "task"
+                task.name()
             }
             Event::Cancelled { id } => {
                 self.open_requests.remove(&(None, id.0));
@@ -106,6 +110,8 @@ impl Predictions {
             }
             _ => return None,
         };
+        self.open_requests
+            .extend(self.started.map(|it| (it, loader.loaded.clone())));
         self.step = loader.loaded;
         (!is_timer_due).then_some(CheckedReader {
             predictions: self,
@@ -114,8 +120,9 @@ impl Predictions {
         })
     }
 
-    /// Notes the effects of a step.
+    /// Ends a step. A step that answers an earlier request is excused, because a scan that waited may reach other rows by now.
     pub(super) fn observe(&mut self, effects: &[Effect]) {
+        let (started, mut missed) = (self.started.take(), self.missed.take());
         for effect in effects {
             let request = match effect {
                 Effect::Reply { id, .. } => (None, id.0),
@@ -130,12 +137,14 @@ impl Predictions {
                 _ => continue,
             };
             self.open_requests.remove(&request);
+            missed = missed.filter(|_| started == Some(request));
         }
+        self.violation = self.violation.take().or(missed);
     }
 
     /// The first read that was not predicted.
     pub(super) fn violation(&self) -> Option<String> {
-        self.violation.borrow().clone()
+        self.violation.clone()
     }
 }
 
@@ -196,7 +205,8 @@ impl CheckedReader<'_> {
         let Predictions {
             step,
             open_requests,
-            violation,
+            missed,
+            ..
         } = self.predictions;
         let is_in_memory = step.contains(&key)
             || open_requests.values().any(|it| it.contains(&key))
@@ -207,7 +217,7 @@ impl CheckedReader<'_> {
                 "a step for `{}` read {key:?}, which was not predicted",
                 self.event
             );
-            violation.borrow_mut().get_or_insert(text);
+            missed.borrow_mut().get_or_insert(text);
         }
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn check_node(node: &Node, now_us: u64) -> Option<(&'static str, Stri
     if let Some(violation) = &node.early.violation {
         return Some(("early_messages", located(violation.clone())));
     }
-    if let Some(violation) = node.predictions.as_ref().and_then(|it| it.violation()) {
+    if let Some(violation) = node.predictions.violation() {
         return Some(("predictions", located(violation)));
     }
     let replica = node.replica.as_ref()?;

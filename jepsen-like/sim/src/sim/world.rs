@@ -45,7 +45,6 @@ use super::late_writes::Late;
 use super::loss::Losses;
 use super::network::{Network, Parcel};
 use super::node::{EPOCH_MS, Node};
-use super::predictions::Predictions;
 use super::profile::Profile;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
 use super::readers::Readers;
@@ -85,8 +84,6 @@ const LINK_AGAIN_US: u64 = 100_000;
 /// Time between two checks of a node's store, and from its startup to the first check, in microseconds.
 const STORE_CHECK_US: u64 = 1_000_000;
 const FIRST_STORE_CHECK_US: u64 = 300_000;
-/// One in this many seeds checks the predicted reads, which does not change a run but slows it down.
-const PREDICTIONS_EVERY: u64 = 1;
 /// Number of the process that reads final states.
 const FINAL_PROCESS: u64 = 1_000_000;
 
@@ -207,9 +204,6 @@ impl World {
                 let boot = Duration::from_millis(random.between(0, 1_000_000));
                 let mut node = Node::new(*id, *region, skew, incarnation, boot);
                 node.retention = profile.retention;
-                node.predictions = seed
-                    .is_multiple_of(PREDICTIONS_EVERY)
-                    .then(Predictions::default);
                 nodes.insert(*id, node);
             }
         }

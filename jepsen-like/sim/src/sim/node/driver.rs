@@ -91,8 +91,7 @@ impl Node {
         };
         let checked = self
             .predictions
-            .as_mut()
-            .and_then(|it| it.predict(replica, now, &event, &self.disk, is_timer_due));
+            .predict(replica, now, &event, &self.disk, is_timer_due);
         self.disk.take_touched_pending();
         match checked {
             Some(reader) => replica.handle(now, event, &reader, &mut effects),
@@ -125,9 +124,7 @@ impl Node {
             }
         }
         self.forgotten = collected_by(effects, &self.disk);
-        if let Some(predictions) = &mut self.predictions {
-            predictions.observe(effects);
-        }
+        self.predictions.observe(effects);
     }
 
     /// Adds a step's effects to the open batch, except for those that it returns.

@@ -184,13 +184,14 @@ fn draw_name(
         let index = random.first_or_any(choices.len());
         index.map(|it| choices[it].clone()).unwrap_or_default()
     };
-    // Only the first word is empty, which a partition key must not be.
-    let partition = draw(&words[1..4]);
-    let (sorts, fields) = match value_type {
-        ValueType::Map => (3, 5),
-        ValueType::Set => (3, 0),
-        _ => (WORDS, 0),
+    // Sets and maps are few, so that each has enough rows for several pages.
+    let (partitions, sorts, fields) = match value_type {
+        ValueType::Map => (2, 2, 5),
+        ValueType::Set => (2, 2, 0),
+        _ => (3, WORDS, 0),
     };
+    // Only the first word is empty, which a partition key must not be.
+    let partition = draw(&words[1..=partitions]);
     let elements = if kind == Kind::Element { WORDS } else { 0 };
     Name {
         value_type,

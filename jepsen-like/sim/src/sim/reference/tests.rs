@@ -35,7 +35,7 @@ fn reference_runs_are_clean_and_compare_every_type_and_listing() {
     let others = [Kind::Flag, Kind::Siblings, Kind::Quota, Kind::Distinct];
     for kind in expiring.into_iter().chain(others) {
         let (all, exact) = (count(Comparison::Row(kind)), count(Comparison::Exact(kind)));
-        assert!(exact >= 20 && exact * 4 >= all, "{kind:?}: {totals:?}");
+        assert!(exact >= 20 && exact * 8 >= all, "{kind:?}: {totals:?}");
     }
     for kind in expiring {
         let classes = [

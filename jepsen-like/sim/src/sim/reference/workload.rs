@@ -77,7 +77,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Lets the clients list every shard and some ranges in both directions, and read some rows. Each operation uses a random node.
+    /// Lets the clients list every shard, the sets and maps of the hot rows and some ranges in both directions, and read some rows. Each operation uses a random node.
     pub(super) fn audit(&mut self, clients: &mut Clients<'_>) {
         let names = self.names;
         let mut shards: Vec<_> = names.all.iter().collect();
@@ -87,6 +87,11 @@ impl<'a> Workload<'a> {
         for _ in 0..AUDITED_RANGES {
             let row = self.any_row();
             queries.push(self.query(row, 0));
+        }
+        for row in &self.hot_rows {
+            let name = &names.all[*row];
+            let inner = Part::all_of(name).iter().filter(|it| **it > Part::Sort);
+            queries.extend(inner.map(|part| Query::whole(name, *part)));
         }
         // A node lists the registers of a bundle by reading its row.
         queries.retain(|it| it.base.value_type != ValueType::Bundle);
