@@ -92,7 +92,7 @@ impl Cli {
 /// positional arguments that start with a dash must follow `--`.
 fn with_dashes(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|arg| match arg.get_env().and_then(std::env::var_os) {
-        // An empty variable counts as unset, because some environments cannot remove a variable.
+        // Treat an empty environment variable as unset, because some environments cannot remove a variable.
         Some(value) if value.to_string_lossy().trim().is_empty() => arg.env(Resettable::Reset),
         _ => arg,
     });

@@ -38,7 +38,8 @@ struct Granted {
 }
 
 impl Bucket {
-    /// Grants bytes at `rate` bytes per second, and returns when they may be sent. A change of rate discards the earlier grants.
+    /// Reserves bandwidth for `bytes` at `rate` bytes per second, and returns the time at which they may be sent. A change of rate
+    /// discards the earlier grants.
     pub(crate) fn grant(&self, rate: NonZeroU64, bytes: usize, now: Instant) -> Instant {
         // Ignore poisoning, because no holder leaves the state half updated.
         let mut granted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn throughput_over_one_second_matches_every_rate() {
+    fn throughput_over_one_second_matches_the_configured_rate() {
         let start = Instant::now();
         let end = start + Duration::from_secs(1);
         for bytes in [1, 7, 2_048, 20_480, 1_000_000, 100_000_000] {

@@ -32,14 +32,16 @@ pub(crate) struct Context {
 /// The outcome of connecting to the target.
 enum Dialled {
     Target(TcpStream),
-    /// The target did not respond, or the client closed its connection first.
+    /// The target did not respond, the link was reset or stopped, or the client closed its connection first. The client's connection is
+    /// then reset.
     Nobody,
-    /// The forward direction is permanently broken. The client must not notice.
+    /// The forward direction is permanently broken (`Cut::HalfOpen`), so the target was not dialled. The client's connection stays
+    /// open, and its data is discarded.
     Nowhere,
 }
 
-/// Serves one accepted connection until both ends are closed, or the link is reset or stopped. `born` has the link's cut counts
-/// from when the client was accepted.
+/// Serves one accepted connection until both ends are closed, or the link is reset or stopped. `born` records how many resets and
+/// half-open cuts the link had seen when it accepted the client, so that later ones can be detected.
 pub(crate) async fn run(client: TcpStream, context: &Context, number: u64, born: Born) {
     let mut stopped = pin!(reset_or_end(context.state.clone(), born.resets));
     let dialled = tokio::select! {
@@ -80,7 +82,7 @@ pub(crate) async fn run(client: TcpStream, context: &Context, number: u64, born:
 /// Closes a socket with a reset instead of a half-close, so that its owner
 /// notices at once that the connection is lost.
 pub(crate) fn reset(stream: TcpStream) {
-    // A socket on which this fails is closed the ordinary way.
+    // With a linger time of zero, dropping the socket sends a reset. If setting it fails, the socket is closed normally.
     let _ = stream.set_zero_linger();
 }
 

@@ -9,8 +9,8 @@ use crate::settings::Direction;
 pub struct LinkCounters {
     /// Connections accepted from clients.
     pub accepted: u64,
-    /// Accepted connections that never reached the target: the target did not respond, the link was reset, half-open or full, or
-    /// the client closed the connection during a black hole.
+    /// Accepted connections that never reached the target: the target did not respond, the link was reset, half-open or at its
+    /// connection limit, or the client closed the connection during a black hole.
     pub refused: u64,
     /// Accepted connections that have not ended yet.
     pub open: u64,

@@ -32,7 +32,8 @@ pub(crate) enum End {
     Finished,
     /// The sender reset its connection, or a simulated loss ended it, and the delay has passed.
     Reset,
-    /// The receiver no longer accepts bytes. Its own data and its close travel in the other direction.
+    /// A write to the receiver failed. The opposite direction continues, so that it can deliver the receiver's remaining data and its
+    /// close.
     WriteFailed,
     /// The direction is permanently broken and the sender has closed its end. The receiver must not be notified.
     Broken,
@@ -45,7 +46,7 @@ pub(crate) struct Line<'a> {
     pub(crate) timer: &'a Timer,
     pub(crate) cells: &'a DirectionCells,
     pub(crate) bucket: &'a Bucket,
-    /// The link's cut counts from when the connection was accepted.
+    /// How many resets and half-open cuts the link had seen when it accepted the connection.
     pub(crate) born: Born,
     /// Makes the jitter of two connections differ.
     pub(crate) seed: u64,
@@ -70,7 +71,8 @@ impl Line<'_> {
         let _connection = Gauge::enter(&self.cells.connections);
         let end = self.carry_in_order(&mut from, to).await;
         if end == End::Broken {
-            // The sender continues without an error, and may still receive data.
+            // Discard the sender's bytes instead of closing its socket. The sender must see no error, and may still receive data in the
+            // other direction.
             swallow(&mut from, self.cells).await;
         }
         end
@@ -95,7 +97,8 @@ impl Line<'_> {
             let read = from.read(&mut scratch).await;
             // Take the time before waiting for buffer space, so that the wait counts toward the delay.
             let settings = self.state.borrow().settings.direction(self.direction);
-            // An item that is due before its predecessor is written right after it.
+            // Jitter can make an item due before its predecessor. The queue keeps the order, so the item is then written right after
+            // its predecessor.
             let due = Instant::now() + dice.delay(settings);
             let load = match read {
                 Ok(0) => Load::Fin,

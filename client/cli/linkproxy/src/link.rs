@@ -129,7 +129,8 @@ async fn accept(listener: TcpListener, context: Arc<Context>) {
 fn admit(client: TcpStream, context: &Arc<Context>, connections: &mut JoinSet<()>) {
     let counters = &context.counters;
     let number = counters.accepted.fetch_add(1, Ordering::Relaxed);
-    // Read the state only once. Any later reset or half-open cut then changes a count, which the connection detects.
+    // Use one snapshot of the state for both the reset check and the connection's initial counts of resets and half-open cuts. A cut
+    // that follows the check then changes a count, so the connection cannot miss it.
     let state = *context.state.borrow();
     if connections.len() >= MAX_CONNECTIONS || state.settings.is_reset() {
         add(&counters.refused, 1);

@@ -186,7 +186,7 @@ impl State {
         let [forward, backward] = self.breaks;
         Born {
             resets: self.resets,
-            // A direction that is already half-open gets a count that never matches the link's count.
+            // If a direction is already half-open, subtract one from its count, so that `is_broken` is true from the start.
             breaks: [
                 forward.wrapping_sub(broken_at_birth(Direction::Forward)),
                 backward.wrapping_sub(broken_at_birth(Direction::Backward)),
@@ -194,7 +194,8 @@ impl State {
         }
     }
 
-    /// Whether a direction of a connection is permanently broken.
+    /// Whether a direction of a connection is permanently broken, because it has been half-open at some time since the connection was
+    /// accepted.
     pub(crate) fn is_broken(&self, direction: Direction, born: &Born) -> bool {
         self.breaks[direction as usize] != born.breaks[direction as usize]
     }

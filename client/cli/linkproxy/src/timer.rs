@@ -123,7 +123,7 @@ impl Inner {
                 }
                 Some(_) => {
                     if let Some(Reverse(sleeper)) = queue.sleepers.pop() {
-                        // This fails if the sleep was cancelled.
+                        // Sending fails only if the sleep was cancelled, in which case there is no task to wake.
                         let _ = sleeper.wake.send(());
                     }
                     queue

@@ -26,7 +26,7 @@ Many commands accept these options. The section of each command lists the common
 
 ";
 
-/// The whole page. `root` must be built, so that global options have reached the subcommands.
+/// Renders the whole page. Call `Command::build` on `root` first, so that clap has copied the global options to the subcommands.
 fn page(root: &Command) -> String {
     // `hansa status` has exactly the options that commands share.
     let status = root.find_subcommand("status").unwrap();

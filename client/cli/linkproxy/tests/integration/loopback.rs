@@ -263,7 +263,7 @@ async fn a_black_hole_applies_backpressure_and_loses_nothing() {
         assert!(sent < 256 << 20, "no backpressure");
     }
     let held = bench.link.counters().forward;
-    // One read may be waiting outside the buffer until there is space.
+    // Allow 16 KiB more than the buffer, because the link may have read one more chunk that is waiting for buffer space.
     assert!(held.bytes_in <= MIN_BUFFER as u64 + (16 << 10), "{held:?}");
     assert_eq!(held.bytes_out, 0);
     bench.link.set(Direction::Forward, OPEN);
@@ -604,7 +604,7 @@ async fn many_connections_do_not_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn a_full_link_resets_the_next_connection() {
+async fn a_link_at_its_connection_limit_resets_the_next_connection() {
     let bench = Bench::start(LinkSettings {
         forward: BLACKHOLE,
         ..LinkSettings::default()

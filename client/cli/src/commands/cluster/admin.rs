@@ -146,7 +146,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Polls a node until it votes.
+/// Polls a node until it is in the `voting` state or the `--wait` time runs out, and prints its state.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
     let ask = || async {
         let answers = ask_statuses(&args.reach).await.into_iter();

@@ -71,7 +71,8 @@ struct Loss {
 struct UnreachableNode {
     node: String,
     region: String,
-    /// The survivors' staleness relative to this node, in milliseconds. They may lack the node's more recent writes.
+    /// How far the most up-to-date survivor is behind this node, in milliseconds. The survivors may lack the writes that this node made
+    /// more recently than that.
     heard_ms: Option<u64>,
 }
 
@@ -83,7 +84,8 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     };
     let next = next_topology(&cluster, args.next)?;
     let mut keyspaces = wanted(&cluster, &[], &args.saving.without)?;
-    // Skip lost keyspaces that are protected, because restoring them would require the lost keys and regions.
+    // Skip lost keyspaces that are restricted to certain regions or encrypted with the keys of data subjects. Restoring them would
+    // require the lost regions or keys.
     keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
     // Standard output is reserved for the result.
     let _ = io::stderr().write_all(loss.text().as_bytes());
@@ -233,7 +235,7 @@ fn left(cluster: &ClusterInfo) -> Vec<RegionInfo> {
     regions.filter(|region| !region.nodes.is_empty()).collect()
 }
 
-/// The lowest staleness that any survivor reports for this node.
+/// How far the most up-to-date survivor is behind `node`, in milliseconds. `None` if no survivor reports this lag.
 fn heard_ms(statuses: &[StatusReply], node: &str) -> Option<u64> {
     let peers = statuses.iter().flat_map(|status| &status.peers);
     let heard = peers.filter(|peer| peer.node == node);
@@ -368,7 +370,8 @@ fn next_name(id: &str) -> String {
 fn write_topology(directory: &Path, old: &ClusterInfo, next: &TopologySpec) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    // Every surviving region must vote, so none of them stays read-only.
+    // Keep the old cluster's residency and encryption settings. Clear each keyspace's list of read-only regions, because every
+    // surviving region must vote.
     let (mut file, next) = (next.clone(), &next.topology);
     file.protections.clone_from(&old.described.protections);
     for keyspace in &next.keyspaces {

@@ -31,9 +31,9 @@ struct Region {
     nodes: usize,
     /// The number of nodes that vote and reach a majority of regions.
     up: usize,
-    /// The levels that at least one of its nodes serves. Empty if none of its nodes was queried.
+    /// The consistency levels that at least one of the region's nodes serves. Empty if none of its nodes was queried.
     levels: Vec<String>,
-    /// The highest staleness of any of its nodes. `None` if none of its nodes was queried.
+    /// The highest replication lag of any of the region's nodes behind any peer. `None` if none of its nodes was queried.
     staleness_ms: Option<u64>,
 }
 

@@ -58,7 +58,7 @@ struct NodeTopology {
     version: u64,
     may_apply: bool,
     moving: Option<TopologyMove>,
-    /// The nodes that a rebalancing has proceeded without.
+    /// The unreachable nodes that a rebalancing has stopped waiting for.
     absent: Vec<String>,
     store_bytes: u64,
     dropped: Vec<DroppedKeyspace>,
@@ -89,8 +89,8 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     code_after_printing(output.either(&json, &text), code)
 }
 
-/// A topology file. It is read only once, because it may be a pipe. It is kept as text, because node counts in it can be resolved
-/// to nodes only with the cluster's help.
+/// A topology file. It is read only once, because it may be a pipe. It is kept as text, because it may give a region's nodes as a count
+/// (`nodes = 5`) instead of a list. Turning a count into a list requires the cluster's running and joining nodes.
 struct File<'a> {
     path: &'a Path,
     text: String,
@@ -128,7 +128,8 @@ impl TargetTopology<'_> {
         })
     }
 
-    /// The request for this topology. The node that receives the request resolves node counts to nodes.
+    /// The request for this topology. If it gives a region's nodes as a count, the node that receives the request chooses the actual
+    /// nodes.
     fn request(&self) -> ApplyTopologyRequest {
         let file = self.file.as_ref().map(|it| it.text.clone());
         ApplyTopologyRequest {
@@ -139,7 +140,7 @@ impl TargetTopology<'_> {
         }
     }
 
-    /// Resolves the target topology against the state of one node.
+    /// Builds the complete target topology from the current topology and the running and joining nodes that one node has reported.
     fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
         let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
@@ -167,8 +168,8 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
-            // Check that the reported topology matches its digest. Nodes of version 0.1.0 sort a keyspace's regions in their reply,
-            // and would reject a file that is built from that reply.
+            // Use the reported topology only if it matches the digest in the same reply. Nodes of version 0.1.0 reorder a keyspace's
+            // regions in their reply, so they would reject a topology file that is built from that reply.
             let names = its.described.names();
             if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);
@@ -191,7 +192,8 @@ impl RunningTopology {
         newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
     }
 
-    /// Finds a node whose topology file is incompatible with the newest topology.
+    /// Finds a node whose topology file differs from the newest topology by more than a rolling restart can change. Returns `None` once
+    /// the cluster stores the topology itself.
     fn incompatible_node(&self) -> Result<Option<&String>, Failure> {
         let (_, newest) = self.newest()?;
         for (other, theirs) in self.by_node.iter().filter(|_| newest.version == 0) {

@@ -135,7 +135,7 @@ pub(super) fn start(text: &str) -> Result<Start, String> {
     let time = match text {
         "now" => return Ok(Start::Now),
         "rows" => return Ok(Start::Rows),
-        // A cursor starts with its format version, which is encoded as `A`.
+        // Every cursor starts with `A`, which encodes the version of the cursor format.
         _ if text.starts_with('A') => return Ok(Start::Cursor(Cursor::new(text))),
         _ => match (text.parse::<u64>(), text.parse::<Span>()) {
             (Ok(ms), _) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
@@ -179,7 +179,8 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
     while let Some(page) = stream.next().await {
         let page = match page {
             Ok(page) => page,
-            // Retry only after the first reply. An earlier error may mean that the user has named the wrong cluster.
+            // Continue after a temporary error, but only once a page has arrived. An error before the first page may mean that the user
+            // has named the wrong cluster.
             Err(error) if told.is_some() && Changes::goes_on_after(&error) => {
                 if std::mem::replace(&mut trouble, error.reason().to_owned()) != trouble {
                     output.failure(&error.into());
@@ -367,7 +368,7 @@ fn object(change: &Change) -> Json {
     object.into()
 }
 
-/// The JSON line that follows the changes of a page.
+/// The JSON line that follows each batch (*page*) of changes, with the cursor and the state of the stream.
 fn end_of(page: &ChangePage) -> Json {
     let lost = page.lost.iter().map(
         |it| json!({"region": it.region, "from_ms": it.from.map(unix_ms), "to_ms": unix_ms(it.to)}),

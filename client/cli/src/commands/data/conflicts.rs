@@ -212,7 +212,8 @@ where
             }
             if let Some(before) = known.get(&conflict.id) {
                 conflict.found_ms = conflict.found_ms.min(before.found_ms);
-                // Keep the report with the later winner, which is more likely to be the row's current value.
+                // Nodes may report different winning writes for the same conflict. Keep the report with the newer winning write, which
+                // is more likely to be the row's current value.
                 if before.winner_etag > conflict.winner_etag {
                     continue;
                 }

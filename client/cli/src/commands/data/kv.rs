@@ -101,12 +101,13 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
     let Some(stored) = &work.stored else {
         return result;
     };
-    // Store the session even after a failure, so that its observations and used request numbers are not lost.
+    // Save the session file even after a failure, so that the next command knows which writes the session has seen and which request
+    // IDs it has used.
     match (stored.store().await, result) {
         (Ok(()), result) => result,
         (Err(unstored), Ok(_) | Err(Failure::Hangup)) if writes => Err(unstored.afterwards()),
         (Err(unstored), Ok(_) | Err(Failure::Hangup)) => Err(unstored),
-        // Report the outcome of the request first.
+        // Both the request and saving the session failed. Report the request's failure first.
         (Err(unstored), Err(failure)) => {
             Err(Failure::Unstored(Box::new(failure), unstored.to_string()))
         }
@@ -227,7 +228,7 @@ impl KvContext<'_> {
         }
     }
 
-    /// Restricts a call to the named map field of this type.
+    /// If `--field` was given, directs the call to that map field. `of` determines the field's type.
     pub(crate) fn on_field<R>(
         &self,
         call: Call<R>,

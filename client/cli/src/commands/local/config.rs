@@ -98,7 +98,8 @@ pub(crate) fn check_certs(settings: &Settings) -> Result<(), Failure> {
     let Some(dir) = &settings.certs else {
         return Ok(());
     };
-    // A node that joins by URL learns the cluster ID from the cluster.
+    // A node that joins by URL has an empty cluster ID until it fetches the topology, so the certificate's cluster ID is not checked
+    // for it.
     let cluster = Some(settings.topology.cluster_id.as_str()).filter(|it| !it.is_empty());
     let folder = Folder::read(dir, Some(&settings.node)).map_err(wrong)?;
     let now = SystemTime::now();
@@ -290,7 +291,8 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
     let wrong = |error: String| Failure::local(error);
     let dir = &settings.data_dir;
     let found = match Identity::read(&dir.join("identity")) {
-        // The node often runs as a different user than this check. It checks the directory itself at startup.
+        // An unreadable directory is not an error, because the node often runs as a different user than this command. The node repeats
+        // the check at startup.
         Err(IdentityError::Io { path, source, .. }) => {
             eprintln!(
                 "note: the data directory was not checked: cannot read {}: {source}",

@@ -19,7 +19,8 @@ use crate::terminal::exit::Failure;
 /// The tracing target. Log filters name it, so it does not follow the module path.
 const LOG_TARGET: &str = "hansa::join";
 
-/// How often this node announces itself. The interval is short enough that a lost announcement does not make the cluster forget it.
+/// How often this node announces itself. The cluster lists a joining node for five intervals after its last announcement, so one lost
+/// announcement does no harm.
 const ANNOUNCE_INTERVAL: Duration = JOINING_KEPT_FOR
     .checked_div(5)
     .expect("no division by zero");

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn alerts_and_dashboard_query_only_existing_metrics() {
-        // A test of `hansa-sink` checks that this page lists its metrics.
+        // Take the metric names of `hansa-sink` from its manual page. A test in that crate checks that the page lists them.
         let sinks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/build/sinks.md");
         let of_sinks = metrics_in(&std::fs::read_to_string(sinks).unwrap());
         for text in [alerts(), dashboard()] {

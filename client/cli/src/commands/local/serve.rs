@@ -49,7 +49,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     }
     #[cfg(feature = "mutants")]
     break_a_rule()?;
-    // Read once: the file may be a pipe.
+    // Read the settings only once, because the settings file may be a pipe.
     let sources = sources(&args.node)?;
     let mut settings = load(sources.clone())?;
     hansa_node::telemetry::init(settings.log_format, &settings.log_level)
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     if let Join::Url(url) = &settings.join {
         let joiner = Joiner::new(url, &settings)?;
         if !fetched_file(&settings.data_dir).exists() {
-            // With a certificate that the cluster rejects, the node would retry fetching the topology forever.
+            // Check the certificate first. If the cluster rejected it, the node would retry fetching the topology forever.
             check_certs(&settings)?;
         }
         tokio::select! {
@@ -105,7 +105,8 @@ async fn join(
     Ok(settings)
 }
 
-/// Enables the mutant that the variable `HANSA_MUTANT` names, if it is set.
+/// Enables the mutant that the variable `HANSA_MUTANT` names, if it is set. A *mutant* is a deliberate bug that disables one protocol
+/// rule, to verify that tests detect it.
 ///
 /// # Errors
 /// If there is no such mutant. The error lists all mutants.

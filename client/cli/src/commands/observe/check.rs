@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
         Err(error) if error.reason() == "UNAUTHENTICATED" => Some(error.clone()),
         _ => None,
     };
-    // If every endpoint rejects the request, the cluster's health is unknown.
+    // If every endpoint rejects the caller as unauthenticated, the cluster's health is unknown, so fail instead of giving a verdict.
     let refused: Option<Vec<Error>> = answers.iter().map(refuses).collect();
     if let Some(error) = refused.and_then(|all| all.into_iter().next()) {
         return Err(error.into());
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn json_output_has_the_same_verdict() {
+    fn json_output_has_the_severity_and_the_findings() {
         let value: serde_json::Value = serde_json::from_str(&json(&one_lost())).unwrap();
         assert_eq!(value["severity"], "warning");
         assert_eq!(value["findings"][0]["message"], "a cannot reach b | c");

@@ -13,7 +13,7 @@ use crate::connect::{ask_all, unanswered};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output;
 
-/// The fields that `--redact` hides, at any depth. They include connection errors, which start with the node's address.
+/// The fields that `--redact` hides, at any depth. `message` is included because a connection error starts with the node's address.
 const PRIVATE: [&str; 5] = [
     "cluster_id",
     "peer_address",
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &DebugArgs) -> Result<Code, Failure> {
     let answers = ask_all(&args.reach, |admin| async move {
         let (status, topology) = (admin.status().await?, admin.topology().await?);
         let repair = admin.repair(RepairStart::Unspecified).await?;
-        // The metrics may be too large for one reply.
+        // Keep the other diagnostics if reading the metrics fails, because the metrics may be too large for one reply.
         let metrics = admin.metrics().await;
         let metrics = metrics
             .unwrap_or_else(|error| format!("# the metrics could not be read: {}", error.reason()));
@@ -135,7 +135,8 @@ mod tests {
 
     use super::*;
 
-    /// Other tests check the schema against the demo, which has no rebalancing, dropped keyspaces or joining nodes.
+    /// Other tests validate the output against `schema.json` on a demo cluster, which has no rebalancing, dropped keyspaces or joining
+    /// nodes. This test covers those fields.
     #[test]
     fn rebalancing_and_dropped_keyspaces_match_the_schema() {
         let topology = TopologyReply {

@@ -199,7 +199,7 @@ mod tests {
         let all = matrix.regions.clone();
         assert_eq!(matrix.strong_read("us", &all), Some(ms(90)));
         assert_eq!(matrix.strong_read("ap", &all), Some(ms(150)));
-        // Only eu holds the keyspace, and the time from ap to eu is unknown.
+        // Read a keyspace that only eu holds. There is no estimate from ap, because the time from ap to eu is unknown.
         assert_eq!(matrix.strong_read("us", &all[1..2]), Some(ms(90)));
         assert_eq!(matrix.strong_read("ap", &all[1..2]), None);
         // The time becomes known when another node reports it.

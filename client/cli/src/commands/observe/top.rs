@@ -146,7 +146,7 @@ pub(crate) fn ms(time: Option<Duration>) -> String {
     })
 }
 
-/// A node's highest staleness relative to any peer, in milliseconds.
+/// A node's highest replication lag behind any peer, in milliseconds.
 pub(crate) fn behind(status: &StatusReply) -> Option<u64> {
     status.peers.iter().filter_map(|it| it.staleness_ms).max()
 }

@@ -63,7 +63,8 @@ async fn await_nodes(
             said = why;
         }
         if !running.by_node.values().all(|it| lacking(it).is_some()) {
-            // Some nodes already know of the joining nodes. Wait only briefly for the rest, which the joining nodes may be unable to reach.
+            // Some cluster members already know of the joining nodes. Shorten the wait for the other members, because the joining nodes
+            // may be unable to reach them.
             until = until.min(Instant::now() + JOINING_KEPT_FOR);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -155,8 +156,8 @@ pub(super) async fn rejection(
     }
 }
 
-/// Detects a repeated change whose epoch condition failed only because the change is already applied. In that case the cluster is
-/// at the very next epoch, and a dry run finds nothing to change.
+/// Checks whether a request failed its `if_epoch` condition only because an earlier attempt had already applied the same change. In
+/// that case the cluster is at epoch `if_epoch + 1` and a dry run finds nothing to change. Returns the reply to that dry run.
 async fn already_applied(
     nodes: &[&Admin],
     request: &ApplyTopologyRequest,
@@ -175,7 +176,7 @@ async fn already_applied(
 struct WaitOutcome {
     /// The nodes that are still awaited, each with the reason.
     behind: BTreeMap<String, String>,
-    /// The nodes that a rebalancing is proceeding or has proceeded without.
+    /// The unreachable nodes that a rebalancing has stopped waiting for.
     absent: Vec<String>,
 }
 
@@ -197,7 +198,8 @@ impl WaitOutcome {
 }
 
 /// Detects that a later epoch has rolled back or superseded the requested data placement. Returns the reporting node and a message.
-/// Rebalancing also ends after a rollback, but a node that was meant to leave is then still needed.
+/// Without this check, the end of a rollback would look like success, and the operator might stop a node that was meant to leave but is
+/// still needed.
 fn overruled(
     running: &RunningTopology,
     wanted: &TargetTopology<'_>,

@@ -54,8 +54,8 @@ fn part_copied(running: &TopologySpec, next: &TopologySpec) -> f64 {
     most
 }
 
-/// A line that estimates how much data a node copies, or `None` if nothing is copied. The estimate assumes that all `stored` bytes
-/// belong to the keyspace that moves most.
+/// A line that estimates how much data a node copies, or `None` if nothing is copied. `stored` returns the size of a node's store. The
+/// estimate assumes that all stored bytes belong to the keyspace of which the largest fraction is copied.
 pub(super) fn of_copies(
     running: &TopologySpec,
     next: &TopologySpec,

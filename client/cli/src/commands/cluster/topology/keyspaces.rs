@@ -182,7 +182,8 @@ impl DropKeyspaceArgs {
     fn change(&self, current: &NodeTopology) -> KeyspaceChange {
         let name = &self.name;
         let mut change = KeyspaceChange::default();
-        // Check that the keyspace exists. Otherwise, dropping `carts.ttl` would reset the time to live of the keyspace `carts`.
+        // Remove the keyspace only if it exists. Names may contain dots, so for a nonexistent keyspace named `carts.ttl`,
+        // `keyspaces.carts.ttl=none` would reset the time to live of the keyspace `carts`.
         if current.has_keyspace(name) {
             change.set.push(format!("keyspaces.{name}=none"));
         }

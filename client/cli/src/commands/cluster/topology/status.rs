@@ -69,7 +69,7 @@ pub(super) fn status(running: &RunningTopology) -> Result<CommandOutput, Failure
     Ok((json, text, Code::Ok))
 }
 
-/// A line for each node that a rebalancing is proceeding or has proceeded without.
+/// A line for each absent node, which is an unreachable node that a rebalancing has stopped waiting for.
 pub(super) fn absent(nodes: &[String]) -> String {
     let line = |node| format!("absent: {node}, which will catch up automatically when it returns");
     lines(nodes.iter().map(line))

@@ -107,7 +107,7 @@ pub(crate) fn wanted(
             )));
         }
     }
-    // Keyspace names are used as file names.
+    // Validate the names that the cluster reported, because they become file names.
     if let Some(odd) = cluster.keyspaces.iter().find(|it| !is_name(&it.name)) {
         return Err(Failure::local(format!(
             "the cluster reported {:?}, which is not a valid keyspace name; nothing was saved",
@@ -120,8 +120,9 @@ pub(crate) fn wanted(
         .collect()
 }
 
-/// Fails if the command runs outside the regions of a restricted keyspace. The nodes cannot enforce this: the command discovers and
-/// contacts them directly, and they treat a user without a region as local.
+/// Converts a keyspace to its entry in the backup plan. Fails if the keyspace is restricted to certain regions and none of the user's
+/// endpoints is in those regions, because the backup would take its data elsewhere. The nodes cannot enforce this: the command
+/// discovers and contacts them directly, and they treat a user without a region as local.
 fn at_home(cluster: &ClusterInfo, keyspace: &KeyspaceInfo) -> Result<Keyspace, Failure> {
     let (name, homes) = (&keyspace.name, &keyspace.regions);
     let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
@@ -167,7 +168,7 @@ pub(crate) fn begin(
             let mut entries = entries
                 .map_err(|error| failed("list the backup directory", error))?
                 .flatten();
-            // An earlier run may have been interrupted while it was writing the plan.
+            // The directory must be empty, except for a partial plan file that an interrupted run may have left.
             let part = format!("{PLAN}.part");
             if entries.any(|entry| entry.file_name() != part.as_str()) {
                 let why = "the directory is not empty and does not contain a backup; use an empty or \
@@ -278,7 +279,8 @@ async fn copy(node: &Admin, work: &BackupJob, shard: &Shard) -> Result<Note, Fai
     work.finish(shard, writer)
 }
 
-/// Reads a shard from all its replicas. Duplicate rows are harmless, because a restore merges the pages.
+/// Reads a shard from all its responding replicas, for `hansa admin recover`. Includes strong writes that are accepted but not known to
+/// be chosen, keeping the write with the highest ballot for each row. Duplicate rows are harmless, because a restore merges the pages.
 async fn gather(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut writer = work.write(shard)?;
     let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);
@@ -337,7 +339,7 @@ impl BackupJob {
     }
 }
 
-/// Marks the backup as finished.
+/// Writes the manifest, which marks the backup as finished.
 fn finish(work: &BackupJob) -> Result<Manifest, Failure> {
     let mut notes = work.notes.lock().unwrap_or_else(PoisonError::into_inner);
     notes.sort_by_key(|(at, _)| *at);

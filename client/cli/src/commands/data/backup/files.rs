@@ -114,7 +114,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// Reads the rest, and describes the whole file.
+    /// Reads and verifies the rest of the file, and returns the file's entry for the manifest.
     pub(super) fn note(mut self) -> Result<Note, String> {
         while self.next()?.is_some() {}
         Ok(self.decoder.note().clone())

@@ -122,8 +122,9 @@ fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Fai
     Ok(())
 }
 
-/// Checks that the encryption and residency of the target keyspace match the backup. A restore merges rows as they were stored, so
-/// it neither encrypts nor decrypts them. It moves restricted rows to other regions only on request.
+/// Checks that the encryption and residency of the target keyspace match the backup. A restore merges rows as they were stored, so it
+/// neither encrypts nor decrypts them. Rows that were restricted to certain regions may be restored elsewhere only if `may_leave`
+/// (`--other-regions`) is set.
 fn check_protection(
     saved: &Keyspace,
     there: &KeyspaceInfo,

@@ -14,7 +14,8 @@ use crate::terminal::exit::{Failure, RESTORE};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
-/// How many shards are processed concurrently. A node serves this many at once. Each shard keeps one or two pages in memory.
+/// How many shards are processed concurrently. It matches the number of backup and restore calls that a node serves at once. The
+/// command keeps one or two pages in memory for each of these shards.
 const AT_ONCE: usize = 4;
 
 /// The progress of a backup or a restore.
@@ -88,7 +89,7 @@ where
     }
 }
 
-/// Sends a page to the first node that accepts it. Any node can, because it forwards the rows that it does not hold.
+/// Sends a page to the first node that accepts it. The node need not hold the page's rows, because it forwards them to their replicas.
 pub(super) async fn merge(
     failover: &mut FailoverRequest<'_>,
     keyspace: &str,

@@ -15,7 +15,8 @@ use crate::connect::nodes::{ClusterInfo, FailoverRequest, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Failure, RESTORE};
 
-/// Copies these keyspaces of type `keys`, unless the source cluster is also the target.
+/// Copies `keyspaces`, which hold encryption keys, from the `--keys-from` cluster to the target cluster. Copies nothing if both are the
+/// same cluster.
 pub(super) async fn copy_keys(
     reach: &ConnectionOptions,
     args: &RestoreArgs,
@@ -63,7 +64,8 @@ pub(super) async fn copy_keys(
     Ok(())
 }
 
-/// Fails unless the responding nodes are certain to have every key.
+/// Fails unless all nodes respond in a majority of the keyspace's regions. Only such a majority is certain to have every key and every
+/// erasure.
 fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
     let responds = |node: &str| !there.silent.iter().any(|it| it == node);
     if majority_responds(there.keyspace(keyspace)?, &there.regions, responds) {

@@ -7,7 +7,7 @@
 //!
 //! * A regular file is parsed completely before the first write, so a syntax error or an oversized row leaves the cluster
 //!   unchanged. A pipe can be read only once and is not checked in advance.
-//! * Writes to the same row take effect in file order. The exception is increments that only add, which commute.
+//! * Writes to the same row take effect in file order. The exception is non-negative increments, which commute.
 //! * No write starts after the first failure or signal. An import is not atomic, so the command reports which lines
 //!   failed and which lines have an unknown outcome.
 //!
@@ -52,7 +52,8 @@ use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
 use crate::terminal::progress::ProgressBar;
 
-/// The number of writes after which a stored session reserves more request numbers. It is well below the size of one reservation.
+/// With `--session`, the number of writes after which the import reserves more request IDs in the session file. A reservation prevents
+/// the next command from reusing IDs if this one is killed. Each reservation covers well over this many writes.
 const RESERVE_EVERY: u64 = 1 << 18;
 
 /// The number of writes that are parsed ahead.
@@ -71,7 +72,8 @@ struct Import<'a> {
     applied: u64,
     /// The number of lines whose values have expired since the export.
     expired: u64,
-    /// Detects duplicate keys in plain records. `None` for the export format, in which several writes to one row are intentional.
+    /// Detects duplicate keys in CSV rows or JSON records that are imported with `--key`. `None` for the export format, in which
+    /// several writes to one row are intentional.
     overwrites: Option<Overwrites>,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,

@@ -10,7 +10,8 @@ use serde_json::{Map, Value as Json};
 use crate::terminal::output::{put_bytes, put_expiry, whole};
 use crate::terminal::text::from_base64;
 
-/// The JSON fields of a line. `home` is the region in which the demo writes the line.
+/// The JSON fields of a line. `home` is accepted but ignored: the demo's sample data uses it to name the region that performs the
+/// write.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -123,8 +124,8 @@ pub(super) fn json_error(error: &serde_json::Error, begins: Option<u64>) -> Stri
     }
 }
 
-/// Parses an integer from a JSON number or a string of digits; see [`whole`]. Also accepts 5.0, because some programs write every
-/// number as a float.
+/// Parses an integer from a JSON number or a string of digits, because [`whole`] exports large integers as strings. Also accepts 5.0,
+/// because some programs write every number as a float.
 fn number<T: FromStr>(name: &str, value: Option<Json>) -> Result<Option<T>, String> {
     let text = match value {
         None => return Ok(None),
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_are_written_one_by_one() {
+    fn each_sibling_is_exported_as_a_separate_put() {
         let values = ["a", "b"].map(Bytes::from);
         let row = Row {
             key: Key::from("k"),

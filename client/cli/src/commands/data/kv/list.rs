@@ -125,7 +125,7 @@ pub(super) async fn fields(
 }
 
 fn print_count(work: &KvContext<'_>, range: &RangeArgs, counted: &Count) -> Result<Code, Failure> {
-    // A request cannot have the limit 0.
+    // A request cannot have the limit 0, so `--limit 0` was sent as 1. Correct the count here.
     let count = if range.limit == Some(0) {
         0
     } else {
@@ -227,7 +227,7 @@ struct ItemFormat<'a, T> {
     object: &'a dyn Fn(&T) -> Json,
 }
 
-/// Prints items as they arrive. Multi-line JSON is a single object, so it is printed only after the last item.
+/// Prints items as they arrive. A table and the single object of `-o json` are printed only after the last item.
 async fn list<R: Paged, T>(
     work: &KvContext<'_>,
     mut pages: Pages<R>,
@@ -255,7 +255,7 @@ async fn list<R: Paged, T>(
                 let lines: Vec<_> = items.iter().map(shape.show).collect();
                 work.output.rows(shape.head, &lines)?;
             }
-            // The widths of a table's columns depend on all of its rows.
+            // Buffer the rows, because the widths of a table's columns depend on all of them.
             Style::Table => rows.extend(items.iter().map(shape.show)),
         }
         joined = Some(match joined {

@@ -49,7 +49,7 @@ pub(super) async fn get(
             Some(Value::Member) => work.output.value(b"member\n"),
             Some(Value::Siblings(values)) => siblings(work, &values, &got.found.etag),
             None => {
-                // A failed write is harmless, because the exit code also reports the result.
+                // Ignore a failure to print this message, because the exit code also reports that the key was not found.
                 let _ = writeln!(io::stderr(), "not found");
                 Ok(())
             }

@@ -11,7 +11,8 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{receipt, whole};
 
-/// Builds a put, which replaces the values of an earlier read if that read's context is given.
+/// Builds a put. In a `multi` keyspace, `context` is the etag from an earlier read, and the put replaces the siblings that the read
+/// returned.
 pub(super) fn put(
     work: &KvContext<'_>,
     args: &KeyArgs,
@@ -23,7 +24,7 @@ pub(super) fn put(
     work.on_field(replacing(call, context), args, Field::Register)
 }
 
-/// Adds the context of an earlier read, so that the write replaces the values that the read returned.
+/// Adds the etag from an earlier read, if there is one, so that the write replaces the values that the read returned.
 fn replacing(call: Call<Written>, context: Option<Etag>) -> Call<Written> {
     match context {
         Some(read) => call.context(read),

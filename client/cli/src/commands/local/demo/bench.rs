@@ -20,7 +20,7 @@ use super::shape::REGIONS;
 /// Operations of each kind per region.
 const OPERATIONS: u32 = 200;
 
-/// Rows per region, used in turn.
+/// The number of different rows that each region's operations cycle through.
 const ROWS: u32 = 20;
 
 /// How long it may take until every node knows that the strong writes are chosen.
@@ -82,7 +82,7 @@ const PREDICTED_WITHIN: f64 = 20.0;
 /// trip, or if the estimate of `hansa tune` is far from the measurement.
 ///
 /// # Errors
-/// When an operation fails, or the rows do not settle.
+/// When an operation fails, or the nodes do not learn within `SETTLE_WITHIN` that the initial strong writes are chosen.
 pub(crate) async fn run(cluster: &Cluster) -> Result<bool> {
     let (mut rows, mut medians) = (Vec::new(), Vec::new());
     let mut good = true;

@@ -120,7 +120,7 @@ impl Board {
 pub(crate) mod tests {
     use super::*;
 
-    /// A receipt with the fields that the board reads.
+    /// A receipt with the given latency and staleness in milliseconds, and the given `merged` flag.
     pub(crate) fn receipt(milliseconds: u64, staleness: u64, merged: bool) -> Receipt {
         Receipt {
             level: Consistency::Eventual,

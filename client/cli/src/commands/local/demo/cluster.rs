@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
     pub(crate) launcher: Launcher,
     /// One client per region. These clients do not fail over to other regions.
     pub(crate) clients: Vec<Client>,
-    /// Time from the start until all links were up and all nodes voted.
+    /// Time from the start until all links were up and all nodes were in the `voting` state.
     pub(crate) ready_after: Duration,
 }
 
@@ -99,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Loads the data set, unless a kept directory already has it. Returns the number of lines loaded.
+    /// Loads the data set, unless an earlier run has already loaded it into the same `--data-dir`. Returns the number of lines loaded.
     ///
     /// # Errors
     /// When a write fails.

@@ -1,4 +1,5 @@
-//! Loads the demo's data set, `client/cli/data/demo.jsonl`, through the SDK. Each line is written in its home region.
+//! Loads the demo's data set, `client/cli/data/demo.jsonl`, through the SDK. Each line describes one write, which is
+//! sent to the region that the line's `home` field names.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -119,7 +120,7 @@ async fn write(client: &Client, record: Record, resumed: bool) -> Result<()> {
         Change::Put(value) => client.put(keyspace, key, value),
         Change::Add(element) => client.add(keyspace, key, element),
         Change::Increment(amount) => {
-            // During loading, only the home region writes to a counter, so a local read shows whether this line was applied.
+            // During loading, only the line's `home` region writes to a counter, so a local read shows whether this line was applied.
             let level = Consistency::Eventual;
             if resumed
                 && let Some(total) = client

@@ -21,8 +21,8 @@ const KEYSPACES: [(&str, &str); 4] = [
     ("counters", "counter"),
 ];
 
-/// An empty keyspace for each remaining type. They come last in the topology, because a kept directory that was created
-/// without them accepts only appended keyspaces.
+/// An empty keyspace for each remaining type. They come last in the topology, because a reused `--data-dir` may have been created
+/// without them, and its nodes accept new keyspaces only at the end of the list.
 const EMPTY_KEYSPACES: [(&str, &str); 5] = [
     ("tickets", "quota"),
     ("customers", "map"),
@@ -199,7 +199,7 @@ impl Files {
     }
 }
 
-/// The text of the topology file. The names are constants that need no escaping.
+/// The text of the topology file. The region, node and keyspace names are built from constants, so they need no TOML escaping.
 fn topology(shape: &Shape, ports: Ports, cluster: &str) -> String {
     let mut text = format!("# Written by `hansa demo`.\ncluster_id = \"{cluster}\"\nepoch = 1\n");
     // Writing to a String does not fail, here and below.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn the_demo_has_a_keyspace_of_every_type_and_keeps_the_earlier_keyspaces_first() {
+    fn the_demo_has_a_keyspace_of_every_type_and_lists_the_empty_keyspaces_last() {
         let shape = Shape::new(1, &[]);
         let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
         let files = Files::temporary().unwrap();

@@ -1,7 +1,7 @@
 //! Records the test history of a smoke test as JSON lines, in the format of `jepsen-like/history-format.md`.
 //!
 //! The test harness defines the same format as Rust types. This binary does not depend on the harness, so it defines
-//! the fields again. A test compares them with that page.
+//! the fields again. A test compares the fields with `history-format.md`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -35,9 +35,9 @@ pub(crate) enum Op {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Status {
-    /// It took effect.
+    /// The operation took effect.
     Ok,
-    /// It did not take effect, and never will.
+    /// The operation did not take effect, and never will.
     Fail,
     /// The outcome is unknown.
     Info,
@@ -76,7 +76,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// A line about the run itself: a fault, a final read, a digest.
+    /// A line for an instantaneous event that belongs to no client: a fault, a read of the final state, or a digest of a node's data.
     pub(crate) fn event(op: Op, at_ns: u64) -> Line {
         Line {
             process: 0,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::files::Files;
 use super::shape::Shape;
 
-/// How long a node may take to stop gracefully. This is longer than the node waits for its open requests.
+/// How long a node may take to stop gracefully. This is longer than the time for which a stopping node waits for its open requests.
 const STOP_WITHIN: Duration = Duration::from_secs(12);
 
 /// A running node.
@@ -134,7 +134,8 @@ fn spawn(files: &Files, name: &str) -> Result<NodeProcess> {
         // A separate process group keeps Ctrl-C from reaching the nodes, so that the demo can stop them in order.
         .process_group(0)
         .kill_on_drop(true);
-    // Variables override settings files, so variables that are meant for clients must not reach the nodes.
+    // Remove all `HANSA_` environment variables. The user may have set them for clients, and they would override the node's settings
+    // file.
     let ours = std::env::vars_os().map(|(name, _)| name);
     for variable in ours.filter(|name| name.as_encoded_bytes().starts_with(b"HANSA_")) {
         command.env_remove(variable);

@@ -94,7 +94,7 @@ impl Cuts {
         self.made.iter().any(|(_, a, b)| (*a, *b) == (from, to))
     }
 
-    /// The state of a link between two regions, forward and backward.
+    /// The states of the forward and backward directions of a link that region `from` dials to reach region `to`.
     fn of(&self, from: usize, to: usize) -> [Cut; 2] {
         [(from, to), (to, from)].map(|(from, to)| match self.covers(from, to) {
             true => Cut::Blackhole,

@@ -43,7 +43,8 @@ pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<
     let _workload = Workload::start(&cluster.clients, &board);
     let terminal = io::stdout().is_terminal();
     let mut screen = Screen::new(terminal);
-    // Store the session with the data, because a token from an earlier demo would belong to another cluster.
+    // The suggested commands keep their session file in the demo's directory. A file elsewhere could hold a session token from an
+    // earlier demo, which was a different cluster.
     let session = cluster.files.path().join("me.token").display().to_string();
     let certs = cluster.nodes.certs.is_some().then(|| cluster.files.certs());
     let hints = hints(&cluster.shape, &cluster.nodes, &session, certs.as_deref());
@@ -102,7 +103,8 @@ fn ended(cluster: &mut Cluster, screen: &mut Screen) -> String {
     ended.into_iter().map(text).collect()
 }
 
-/// Instructions for restarting an exited node, in the directory that its settings refer to.
+/// Instructions for restarting an exited node. The printed command runs in the demo's directory, which holds the node's settings file
+/// and data.
 fn restart(files: &Files, name: &str) -> String {
     let folder = quoted(&files.path().to_string_lossy());
     let settings = quoted(&format!("{name}.toml"));
@@ -162,7 +164,7 @@ fn schedule(
     running
 }
 
-/// Commands to try in a second terminal. They work as printed, even with shifted ports.
+/// Commands to try in a second terminal. They work as printed, even with a different `--port-base`.
 fn hints(shape: &Shape, nodes: &Nodes, session: &str, certs: Option<&Path>) -> String {
     let ports = nodes.ports;
     let hansa = invocation();

@@ -41,7 +41,7 @@ users.anonymous.roles = ["monitoring"]
 /// How long applying the access rules may take, with the longest round trips that a demo allows.
 const APPLY_WITHIN: Duration = Duration::from_secs(30);
 
-/// Creates any missing certificates and region keys in the demo's directory.
+/// Creates any missing certificates in the demo's directory, and a key file for each region's encryption at rest.
 pub(super) fn prepare(dir: &Path) -> Result<Certs> {
     let certs = dir.join(CERTS);
     let made = authority::create(&dir.join("topology.toml"), &certs).and_then(|_| {
@@ -70,7 +70,7 @@ pub(super) fn prepare(dir: &Path) -> Result<Certs> {
     Ok(Certs::new(certs).user(authority::ROOT))
 }
 
-/// Applies the initial access rules through these nodes, unless a kept directory already has rules.
+/// Applies the initial access rules through these nodes, unless they already have rules from an earlier run with the same `--data-dir`.
 pub(super) async fn apply_rules(urls: impl Iterator<Item = String>, root: &Certs) -> Result<()> {
     for url in urls {
         let node = Admin::connect_with(&url, Some(root), APPLY_WITHIN).await?;

@@ -89,8 +89,8 @@ impl Shape {
         usize::from(self.nodes_per_region) * REGIONS.len()
     }
 
-    /// The region of a node. Nodes are assigned to regions round-robin, so the first three nodes are always in different regions.
-    /// The default client ports of the command line therefore do not depend on the number of nodes.
+    /// The region of a node. Nodes are assigned to regions round-robin, so the first three nodes are always in different regions. The
+    /// three default endpoints of `hansa` commands therefore reach one node in each region, whatever the number of nodes.
     pub(crate) fn region_of(&self, node: usize) -> usize {
         node % REGIONS.len()
     }

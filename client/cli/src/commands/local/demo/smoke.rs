@@ -50,7 +50,7 @@ const CUT_REGION: usize = 2;
 /// The node that is killed: the first node of eu-central, on the majority side of the cut.
 const KILLED_NODE: usize = 1;
 
-/// The pause between the two cuts, if a region has several nodes.
+/// The pause between healing the one-way cut and isolating the region. It applies only if regions have several nodes.
 const BETWEEN_CUTS: Duration = Duration::from_secs(2);
 
 /// How long the load continues after the heal, so that the two sides reconnect under load.
@@ -145,7 +145,7 @@ async fn inject_faults(
 
     step("healing the partition");
     cut::heal(cluster, run_state, figures).await?;
-    // The load runs until it is stopped, so there is no event to wait for.
+    // Let the load continue for a fixed time after the heal. It runs until it is stopped, so there is no event to wait for.
     sleep(LOAD_AFTER_HEAL).await;
     Ok(())
 }

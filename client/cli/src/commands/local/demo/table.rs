@@ -14,7 +14,7 @@ use super::shape::REGIONS;
 pub(crate) struct Lag {
     /// Nodes that did not answer.
     pub(crate) silent: usize,
-    /// The number of shards that lack entries which a peer has announced.
+    /// The number of shards in which the node is missing replication log entries that a peer has announced.
     pub(crate) shards_behind: u64,
 }
 
@@ -43,9 +43,9 @@ pub(crate) const LEGEND: &str =
 pub(crate) struct View<'a> {
     /// Time since the demo was ready.
     pub(crate) up: Duration,
-    /// The length of the period.
+    /// The time since the previous redraw.
     pub(crate) period: Duration,
-    /// The statistics of the period.
+    /// The statistics since the previous redraw.
     pub(crate) cells: &'a Cells,
     /// The lag of each region.
     pub(crate) lags: [Lag; REGIONS.len()],
@@ -183,12 +183,12 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// A screen that redraws (`terminal`) or only adds lines.
+    /// Creates a screen that redraws the table in place if `terminal` is true, and otherwise appends one line for each view.
     pub(crate) fn new(terminal: bool) -> Screen {
         Screen { terminal, drawn: 0 }
     }
 
-    /// The text that shows this view now.
+    /// Returns the text to print for this view, including any escape codes that erase the previous table.
     pub(crate) fn draw(&mut self, view: &View<'_>) -> String {
         if !self.terminal {
             return view.line();

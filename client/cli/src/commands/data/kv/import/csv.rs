@@ -69,7 +69,7 @@ impl CsvReader {
                 Ok(row) => row?,
                 Err((line, what)) => return Some((line, Err(what))),
             };
-            // Concatenated files repeat the header.
+            // Skip a row that equals the header, because concatenated files repeat their header.
             let texts = row.cells.iter().map(|cell| cell.text.trim());
             if texts.eq(&self.header.names) {
                 continue;
@@ -129,7 +129,8 @@ impl CsvReader {
                 )
             });
         }
-        // Always convert the amount of an increment. Otherwise, with `--cells comma`, 1.000 would add 1 instead of 1000.
+        // Convert the amount of an increment even if `--convert` does not list its column. Otherwise, with `--cells comma`, 1.000 would
+        // add 1 instead of 1000.
         let is_selected = columns.converted.is_empty()
             || is_listed
             || columns.action == RowAction::Increment(column);

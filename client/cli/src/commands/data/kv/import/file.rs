@@ -88,7 +88,7 @@ impl ChangeReader {
         if let Some(args) = records {
             let (head, is_json) = detect_json(&mut text).map_err(failed)?;
             text = Box::new(Cursor::new(head).chain(text));
-            // A title or a column name may look like JSON. These two options therefore select the table parser.
+            // A title or a column name may look like JSON. `--separator` and `--skip-lines` therefore force the CSV parser.
             if !is_json || args.separator.is_some() || args.skip_lines.is_some() {
                 table = Some(args);
             } else if args.quotes.is_some() || args.cells.is_some() {

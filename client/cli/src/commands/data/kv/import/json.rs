@@ -22,7 +22,8 @@ enum JsonLayout {
     Ended,
 }
 
-/// The text of an object, and the line on which it starts. The line is `None` if the record number already identifies it.
+/// The text of an object, and the line on which it starts. The line is `None` for a single-line object outside an array, whose record
+/// number is already its line number.
 type Object = (Vec<u8>, Option<u64>);
 
 /// An iterator that converts JSON objects to writes.
@@ -33,7 +34,7 @@ pub(super) struct JsonReader {
     line: u64,
     /// The number of array entries read so far.
     entries: u64,
-    /// Set if the objects are plain records.
+    /// The options that turn plain records into writes. `None` if the objects are in the export format.
     records: Option<RecordArgs>,
 }
 

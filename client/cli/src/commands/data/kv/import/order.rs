@@ -1,7 +1,7 @@
 //! Decides which writes of an import may run concurrently.
 //!
 //! Writes to different rows are independent. Writes to the same row must take effect in file order, so each waits for
-//! the previous write to finish. Increments that only add commute, and do not wait for each other.
+//! the previous write to finish. Non-negative increments commute, so they do not wait for each other.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -45,7 +45,7 @@ pub(super) type NumberedWrite = (u64, Write);
 #[derive(Debug, Default)]
 struct RowQueue {
     in_flight: usize,
-    /// Whether all writes in flight only add.
+    /// Whether all writes in flight are non-negative increments.
     adds: bool,
     waiting: VecDeque<NumberedWrite>,
 }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_additions_run_concurrently_on_one_row() {
+    fn only_non_negative_increments_run_concurrently_on_one_row() {
         let mut order = WriteScheduler::default();
         let amounts = [1, 2, -3, 4, 5];
         let all = amounts.map(|by| write("c", Change::Increment(by)));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn each_element_of_a_set_has_its_own_order() {
+    fn writes_to_different_elements_of_a_set_run_concurrently() {
         let mut order = WriteScheduler::default();
         let element = |name: &'static str| Bytes::from_static(name.as_bytes());
         let all = vec![

@@ -30,7 +30,7 @@ pub(super) fn text_of(
         None => (named.or_else(|| unmarked(&head)).unwrap_or(UTF_8), 0),
     };
     let source = BufReader::new(Cursor::new(head.split_off(mark)).chain(source));
-    // The parsers detect and report invalid UTF-8.
+    // Pass UTF-8 through without validation, because the parsers detect and report invalid UTF-8.
     if encoding == UTF_8 {
         return Ok(Box::new(source));
     }

@@ -42,9 +42,10 @@ impl Warnings {
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
     hasher: RandomState,
-    /// The number of the latest record for each key's hash. A collision can only cause a wrong warning.
+    /// Maps the hash of each key to the line or entry number of the latest record with that key. A hash collision can only cause a
+    /// wrong warning.
     latest: HashMap<u64, u64>,
-    /// The number of the first record whose key was not remembered.
+    /// The line or entry number of the first record whose key was not remembered because `latest` had reached `KEYS_MAX`.
     full_at: Option<u64>,
     count: u64,
     /// The numbers of an earlier record and of the record that overwrites it.
@@ -71,7 +72,7 @@ impl Overwrites {
         self.count
     }
 
-    /// Returns the warnings. `unit` is what the record numbers count.
+    /// Returns the warnings. `unit` is the word that precedes a record's number: "line" or "entry".
     pub(super) fn messages(&self, unit: &str) -> Vec<String> {
         let mut messages = Vec::new();
         if self.count > 0 {

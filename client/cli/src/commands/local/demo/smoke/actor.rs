@@ -56,7 +56,7 @@ impl SharedRunState {
         }
     }
 
-    /// A number that this run has not used.
+    /// Returns a number that is unique within this run, for client IDs and written values.
     pub(crate) fn number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
@@ -120,7 +120,8 @@ impl SessionObservations {
         let seen = self.totals.entry(key.to_owned()).or_default();
         match split(by) {
             (weak, 0) => seen.0 |= weak,
-            // The session has seen at least its own increment.
+            // A strong increment has no identifying bit (see `ledger.rs`), so record only that later totals must include at least one
+            // strong increment.
             (_, strong) => seen.1 = seen.1.max(strong),
         }
     }
@@ -277,7 +278,7 @@ impl Actor {
         Ok(got)
     }
 
-    /// Increments a counter by an amount that identifies this increment. Returns the counter's key.
+    /// Increments a counter by an amount that can be recognized in the counter's total (see `ledger.rs`). Returns the counter's key.
     pub(crate) async fn increment(
         &mut self,
         level: Consistency,
@@ -401,7 +402,7 @@ impl Actor {
         }
     }
 
-    /// Makes one call and records it.
+    /// Makes one call, and records it in the history and the latency statistics.
     async fn act<R: 'static>(
         &mut self,
         op: Op,
@@ -414,7 +415,7 @@ impl Actor {
     ) -> Result<R, Error> {
         let in_session = level != Consistency::Eventual;
         let token_in = self.token(in_session).await;
-        // In the history, a process must invoke an operation strictly after its previous operation completed.
+        // The history format requires each operation of a client to start strictly after its previous operation completed.
         let invoke_ns = self.run_state.history.now_ns().max(self.last_ns + 1);
         let outcome = call.level(level).deadline(self.deadline).await;
         let complete_ns = self.run_state.history.now_ns().max(invoke_ns);

@@ -13,7 +13,8 @@ use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 use super::{KILLED_NODE, SmokeResults, millis, until};
 
-/// How long the node may take to vote again. While another region is isolated, the majority needs this node's region.
+/// How long the node may take to vote again. Another region is isolated at the same time, so strong operations need this node's region
+/// for a majority.
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
 /// How long an operation may take.
@@ -89,7 +90,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Whether the node has restarted and votes with the same incarnation. A new incarnation would mean that it had lost its data.
+/// Whether the node has restarted, votes again and has kept its data. A node that may have lost data chooses a new *incarnation*, which
+/// is the random number that identifies it as the writer of its logs.
 fn is_back(before: &StatusReply, now: &StatusReply) -> bool {
     now.standing == i32::from(Standing::Voting)
         && now.start > before.start

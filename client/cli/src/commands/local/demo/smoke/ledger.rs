@@ -195,7 +195,7 @@ impl Ledger {
     }
 }
 
-/// The weak and the strong part of a total.
+/// Splits a counter's total into the sum of its eventual and session increments, and the sum of its strong increments.
 pub(crate) fn split(total: i64) -> (i64, i64) {
     let weak = total & (STRONG_UNIT - 1);
     (weak, total - weak)
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weak_increments_are_distinct_and_switch_counters_before_bits_run_out() {
+    fn eventual_and_session_increments_are_distinct_and_switch_counters_before_bits_run_out() {
         let ledger = Ledger::default();
         let all: BTreeSet<_> = (0..45).map(|_| ledger.next_weak("r")).collect();
         assert_eq!(all.len(), 45);

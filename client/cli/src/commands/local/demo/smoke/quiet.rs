@@ -11,10 +11,11 @@ use super::SmokeResults;
 /// How long the traffic is measured. This spans several heartbeats.
 const WATCHED: Duration = Duration::from_secs(4);
 
-/// How long the last acknowledgements may take before the cluster counts as quiet.
+/// The pause before the measurement, which lets the nodes exchange the last acknowledgements of the earlier writes.
 const SETTLED: Duration = Duration::from_secs(1);
 
-/// The maximum bytes per second between an idle pair of nodes. This covers both directions of both connections, including framing.
+/// The maximum bytes per second between an idle pair of nodes. A pair has two connections, and the limit covers both directions of
+/// both, including framing.
 const PAIR_BYTES_MAX: u64 = 1024;
 
 /// Measures the traffic of the busiest pair of nodes in different regions.

@@ -23,7 +23,7 @@ const UNCHANGED: &str = "import it unchanged: use --cells text, or use --convert
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cell {
     pub(super) text: String,
-    /// In a quoted cell, surrounding spaces are significant.
+    /// Whether the cell was enclosed in quotes. The leading and trailing spaces of a quoted cell are significant.
     pub(super) quoted: bool,
 }
 
@@ -177,7 +177,8 @@ fn signed(text: &str) -> (&'static str, &str) {
     negative.map_or(("", text), |digits| ("-", digits))
 }
 
-/// Whether this is a number such as `1e-05` or `1.25E+01`. Spreadsheets shorten only numbers of twelve or more digits.
+/// Whether this is a number in scientific notation with an exponent below 11, such as `1e-05` or `1.25E+01`. Such a number is not the
+/// result of shortening, because spreadsheets shorten only numbers of twelve or more digits.
 fn is_ordinary_exponent_form(text: &str) -> bool {
     text.split_once(['E', 'e'])
         .is_some_and(|(digits, exponent)| {
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identifier_is_never_converted() {
+    fn a_key_cell_is_never_converted() {
         for text in ["1.100", "12,5", "(12)", "12-", "TRUE", " a"] {
             assert_eq!(cell(text, false).key().as_deref(), Ok(text));
         }

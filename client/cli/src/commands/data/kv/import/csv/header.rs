@@ -32,7 +32,7 @@ pub(super) struct Columns {
     pub(super) converted: Vec<usize>,
 }
 
-/// A line, split with one separator.
+/// A header or a candidate for it: one row, split into column names with one of the possible separators.
 pub(super) struct Header {
     pub(super) separator: u8,
     pub(super) names: Vec<String>,
@@ -100,7 +100,8 @@ pub(super) fn find(
     })
 }
 
-/// Consumes the lines of `--skip-lines`, blank lines, and Excel's `sep=;` line. Returns the separator of that line.
+/// Consumes the lines of `--skip-lines`, blank lines, and Excel's `sep=;` line. Returns the separator that the `sep=` line declares, if
+/// there is such a line.
 fn skip_preamble(lines: &mut Lines, args: &RecordArgs) -> Result<Option<u8>, String> {
     let mut declared = None;
     loop {
@@ -177,14 +178,14 @@ fn columns(names: &[String], args: &RecordArgs) -> Result<Columns, String> {
         _ => RowAction::Whole,
     };
     if action == RowAction::Whole {
-        // The names become the names of an object's members, so they must be unique.
+        // The column names become the field names of a JSON object, so they must be unique. `find` rejects a duplicate name.
         for name in names.iter().filter(|name| !name.is_empty()) {
             find(name)?;
         }
     }
     let mut converted = Vec::new();
     for list in &args.convert {
-        // A column's name may itself contain a comma.
+        // Try the whole argument as one column name before splitting it at commas, because a name may contain a comma.
         let listed: Result<Vec<usize>, String> = match find(list) {
             Ok(column) => Ok(vec![column]),
             Err(_) => list.split(',').map(find).collect(),

@@ -22,7 +22,7 @@ pub(super) struct Lines {
     text: Text,
     ahead: VecDeque<Line>,
     number: u64,
-    /// The first read error. It loses part of a line, so all later reads must fail too.
+    /// The first read error. A failed read loses part of a line, so all later reads return the same error.
     error: Option<String>,
 }
 

@@ -123,7 +123,7 @@ impl Record {
 
     fn amount(&self, name: &str) -> Result<i64, String> {
         let text = self.text(name)?;
-        // In a string, 1.000 could also mean one thousand.
+        // Accept a zero fraction only in a JSON number. In a string, 1.000 could also mean one thousand.
         let amount = match self.json(name)?.starts_with('"') {
             true => text.parse(),
             false => without_zero_fraction(&text).parse(),
