@@ -1,6 +1,11 @@
-//! The parts of the messages that nodes send to each other. `unstable/message.rs` lists the messages.
+//! The payload types of the messages that nodes send to each other. `unstable/message.rs` lists the messages.
 //!
-//! This file defines the parts for log replication, heartbeats and strong operations. The other protocols have their own files:
+//! Each node appends its writes to its own log for each shard, and sends new entries to the other replicas in *pushes*. An *origin* is the
+//! only writer of a log: a node ID and a random incarnation number. A *closed timestamp* is the time up to which a replica has all of a
+//! writer's entries. In stored format 1, a *roster* is the versioned list of a region's replicas that may write. A *shard epoch* changes
+//! when a replica recovers lost votes, and votes from different epochs never count together.
+//!
+//! This file defines the payloads for log replication, heartbeats and strong operations. The other protocols have their own files:
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -143,7 +148,8 @@ pub struct Append {
     pub others: Vec<Prefix>,
     /// The position of this push among all pushes to the receiver. `None` within a region.
     pub place: Option<Place>,
-    /// The term of the log. Only replicas in the sender's region use it.
+    /// The log's term: the ballot or roster version under which the sender appends (`replica/logs/term.rs`). Only replicas
+    /// in the sender's region use it.
     pub term: Version,
     /// The newest roster version that the sender has accepted, as in a [`Statement`].
     pub roster: Version,
@@ -162,7 +168,8 @@ pub struct Place {
     pub complete: Hlc,
 }
 
-/// A delegated batch that is collecting promises along its route.
+/// A batch of strong operations that travels along a route of replicas and collects their promises. The replica whose promise completes the
+/// quorum executes the batch (`register/delegation.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delegate {
     /// The row, epoch and round. The round number is the proposer's.
@@ -209,8 +216,9 @@ pub struct Heartbeat {
     /// The last assigned sequence number in each of the sender's own logs, for each shard that changed since the
     /// heartbeat that the peer last echoed.
     ///
-    /// The list also contains the unresponsive writers for which the sender vouches in these shards. Such a writer appears as an origin
-    /// with incarnation 0. Its sequence number is the position up to which the sender has applied the writer's logs.
+    /// The list also contains the unresponsive writers for which the sender *vouches* in these shards: the sender states that they have
+    /// written nothing beyond the log ends that their region has decided. Such a writer appears as an origin with incarnation 0. Its
+    /// sequence number is the position up to which the sender has applied the writer's logs.
     pub assigned: Vec<(ShardId, Origin, Seq)>,
     /// A digest of the sender's version vectors over the shards it shares with the peer; `None` when
     /// not computed this time.
@@ -236,7 +244,7 @@ pub struct Heartbeat {
     /// Reports of stores that were replaced after an eviction. The list covers the sender's own store, and can also cover the stores of
     /// other nodes.
     pub renewed: Vec<Renewed>,
-    /// Whether the sender still knows where its region decided that logs end. This matters only if the sender has lost data.
+    /// Whether the sender still remembers its region's decisions about where logs end. This matters only if the sender has lost data.
     pub remembers: bool,
     /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
     /// closed timestamps.

@@ -16,7 +16,8 @@ pub enum Family {
     /// Clock bounds, the store sequence, version vectors and epochs. A node with damage here stops voting until it has
     /// recovered.
     Meta,
-    /// The eventual view, with one row per key, element or field. Damaged rows are fetched again from peers.
+    /// The rows that result from the applied log entries, with one row per key, element or field. Damaged rows are fetched
+    /// again from peers.
     Data,
     /// One acceptor record for each row that had a strong operation. A node with damage here stops voting until it has
     /// recovered.

@@ -22,7 +22,7 @@ use crate::key::{NodeId, RegionId};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Voters {
     regions: Arc<BTreeMap<RegionId, Vec<NodeId>>>,
-    /// During a move, the old and the new voters. A quorum must contain a quorum of each.
+    /// During rebalancing, the old and the new voters. A quorum must contain a quorum of each.
     joint: Option<Arc<[Voters; 2]>>,
 }
 
@@ -145,9 +145,11 @@ impl Voters {
         })
     }
 
-    /// Whether the nodes selected by `these` may be the only nodes that know of some decision. There are two cases. Either they contain
-    /// a quorum, or `forgetful` selects a majority of a region that has several replicas. Such a majority decides where the region's
-    /// logs end.
+    /// Whether some decision may be known only to a given group of nodes. This is true in two cases:
+    ///
+    /// - `these` selects a quorum, which may have chosen a value without any other node.
+    /// - `region` has several replicas, and `forgetful` selects a majority of them. Such a majority may have decided, without any other
+    ///   node, where the region's logs end.
     pub fn may_know_alone(
         &self,
         region: RegionId,
@@ -162,7 +164,7 @@ impl Voters {
     }
 }
 
-/// The replicas that commit a shard's entries in one region: one set, or two sets during a move.
+/// The replicas that commit a shard's log entries in one region: one set, or the old and the new set during rebalancing.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Committers(Vec<Vec<NodeId>>);
 
@@ -269,8 +271,8 @@ impl FromIterator<NodeId> for Tally {
 /// The replicas of a shard in one region.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReplicaSet {
-    /// The configuration version that started the last rebalancing of a multi-replica set in this region, or 0 if there was none. Only
-    /// generation 0 has rosters.
+    /// The configuration version that started the last rebalancing of a multi-replica set in this region, or 0 if there was none. Only sets
+    /// of generation 0 have rosters, which are the lists of writers in stored format 1.
     pub generation: u64,
     /// The replicas, in ascending order.
     pub nodes: Vec<NodeId>,

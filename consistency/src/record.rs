@@ -38,7 +38,8 @@ pub struct Change {
     pub chosen: Ballot,
 }
 
-/// One entry of an origin's log in one shard. Its ID, the dot, is part of its storage key.
+/// One entry of a replication log. Each log belongs to one shard and has one writer, its *origin*. The entry's ID (its origin and sequence
+/// number) is part of its storage key.
 ///
 /// Every change is a merge, so it is safe to apply an entry twice, or in any order relative to other origins. The
 /// entries of one origin are applied in sequence order.
@@ -67,8 +68,8 @@ pub struct Record {
     pub touched: Context,
     /// The newest chosen ballot in an applied entry. It proves that the ballot was chosen.
     pub chosen: Ballot,
-    /// Whether the row is a tombstone that the replicas are about to remove. A local write still builds on it, but any
-    /// incoming change wins over it.
+    /// Whether the row is a tombstone that the replicas have agreed to remove. A local write is still ordered after such a tombstone, but
+    /// any incoming change wins over it.
     pub retired: bool,
 }
 

@@ -179,7 +179,7 @@ enum Timer {
     Retry(Row),
     /// A round of a strong read has timed out.
     Read(u64),
-    /// Checks whether the logs of this region's writers need a seal.
+    /// Checks whether the logs of any writer in this region need a seal, which is a decision about where those logs end.
     Seals,
     /// Retries the consensus on the next configuration.
     Chain,
@@ -311,7 +311,8 @@ impl Replica {
             .set_conflict_log_bytes(batches.caps.conflict_log_bytes);
     }
 
-    /// The store sequence. Directly after [`Replica::open`], this is the value that was read from the store.
+    /// The store sequence, a counter that increases with every step that writes. Directly after [`Replica::open`], this is the value that
+    /// was read from the store.
     pub fn store_sequence(&self) -> u64 {
         self.store_sequence
     }
@@ -365,8 +366,8 @@ impl Replica {
         }
     }
 
-    /// Returns a ballot that is higher than any ballot that this node has seen or used. Also reserves the following
-    /// ballot. Ballots are clock values, and the clock never repeats a value, even after a restart.
+    /// Returns a ballot that is higher than any ballot that this node has seen or used. Also skips the next clock value, so that the
+    /// proposer can reserve it as its next ballot. Ballots are clock values, and the clock never repeats a value, even after a restart.
     fn fresh_ballot(&mut self, turn: &Turn<'_>) -> Ballot {
         let n = self.clock.tick(turn.now).0;
         self.clock.tick(turn.now);

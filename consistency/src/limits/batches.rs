@@ -1,4 +1,4 @@
-//! The limits that divide long work into steps and messages.
+//! The limits that divide long work into steps and messages. A *step* is the handling of one event, and other events wait while it runs.
 
 use crate::limits;
 
@@ -13,13 +13,14 @@ use super::caps::Caps;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct BatchSizes {
-    /// Records of released shards that one step deletes.
+    /// Records that one step deletes from shards that have moved to other nodes.
     pub shard_deletion_records: usize,
     /// Slots (the acceptor state of a row) that one step drops after a data loss.
     pub lost_slots: usize,
-    /// Slots that one step checks for unsettled values after a restart.
+    /// Slots that one step checks after a restart to find unsettled rows. A row is *unsettled* if it has an accepted value
+    /// that is not known to be chosen.
     pub scanned_slots: usize,
-    /// Unsettled rows whose recovery one step starts.
+    /// Unsettled rows (see `scanned_slots`) whose recovery starts in one step.
     pub recovered_rows: usize,
     /// Shards whose logs one step truncates.
     pub truncated_shards: usize,
@@ -27,15 +28,16 @@ pub struct BatchSizes {
     pub exchange_shards: usize,
     /// Log positions in one reply of anti-entropy.
     pub exchange_prefixes: usize,
-    /// Bytes of entries in one reply to a pull, or in one message of a seal.
+    /// Bytes of log entries in one reply to a pull (a request for missing entries), or in one message of a seal.
     pub pull_bytes: usize,
-    /// Bytes of entries in one push.
+    /// Bytes of log entries in one push, which is a message in which a writer sends its new entries to another replica.
     pub push_bytes: usize,
-    /// Shards in one attempt to seal a writer's logs.
+    /// Shards in one attempt to seal a writer's logs. A *seal* is a region's decision about where those logs end.
     pub sealed_shards: usize,
     /// Shards whose votes or history a node requests concurrently.
     pub transferred_shards: usize,
-    /// Rows that a new voter proposes concurrently, because it could not adopt their votes.
+    /// Rows that a new voter proposes concurrently. It proposes a row if it could not adopt the votes that other replicas
+    /// sent for that row.
     pub proposed_rows: usize,
     /// Bytes in one page of the change history that a new replica copies.
     pub history_bytes: usize,
@@ -43,15 +45,15 @@ pub struct BatchSizes {
     pub tombstone_search_shards: usize,
     /// Bytes of rows that one step searches for tombstones.
     pub tombstone_search_bytes: usize,
-    /// Tombstones in one collection.
+    /// Tombstones that the replicas garbage-collect together in one round of the protocol.
     pub collected_rows: usize,
     /// Deleted rows that one step of tombstone collection proposes, so that the strong register absorbs their deletion.
     pub absorbed_rows: usize,
     /// Rows that one step of repair reads.
     pub repair_rows: usize,
-    /// Conflicts that one step checks for keyspaces that have left the region.
+    /// Records of the conflict log that one step checks, to drop those whose keyspace has left the region.
     pub swept_conflicts: usize,
-    /// Quota rows whose shares one step spreads.
+    /// Quota rows for which one step checks the shares and, if necessary, spreads them evenly across the regions.
     pub spread_rows: usize,
     /// Bytes of quota rows that one step scans.
     pub spread_scan_bytes: usize,

@@ -34,8 +34,8 @@ pub struct Caps {
     pub served_forwards: usize,
     /// Remembered answers to eventual and session writes. A retry of an evicted request has an unknown outcome.
     pub recent_answers: usize,
-    /// Sessions for which this node remembers that it has evicted answers. If a session is evicted too, retries of all
-    /// requests that were issued earlier have an unknown outcome.
+    /// Sessions for which this node still remembers the highest request number after evicting their answers. If such a session is evicted
+    /// too, retries of all requests that were issued earlier have an unknown outcome.
     pub recent_sessions: usize,
     /// Remembered request IDs from other nodes' entries. They reveal a repeated request that is not marked as a retry.
     pub foreign_request_ids: usize,
@@ -46,22 +46,24 @@ pub struct Caps {
     pub group_operations: usize,
     /// Bytes of values in one batch.
     pub group_bytes: usize,
-    /// Forwarded batches that a row's owner proposes under one ballot. The same number may wait for the next ballot.
-    /// Further batches are proposed by the coordinators that sent them.
+    /// Batches of other coordinators that a contended row's owner (see `owners`) proposes under one ballot. The same number may wait for
+    /// the next ballot. Further batches are proposed by the coordinators that sent them.
     pub forwarded_groups: usize,
     /// Contended rows for which this node remembers the owner, which is the node that proposes the batches of all coordinators.
     pub owners: usize,
-    /// Rows with a reserved ballot.
+    /// Rows for which this node keeps a reserved ballot: a ballot that is promised in advance, so that the next write skips
+    /// the prepare phase.
     pub reserved_ballots: usize,
-    /// Bytes of a delegated batch and its base value. A larger batch uses the prepare phase.
+    /// Bytes of a delegated batch and of the value to which it is applied. A delegated batch is sent to a replica in another region, which
+    /// executes it. A larger batch uses the ordinary prepare phase instead.
     pub delegated_bytes: usize,
-    /// Concurrent pulls from one peer for catching up.
+    /// Concurrent pulls (requests for missing log entries) that this node sends to one peer in order to catch up.
     pub pulls: usize,
-    /// Concurrent pulls from one peer for waiting sessions.
+    /// Concurrent pulls that this node sends to one peer because a session request is waiting for the entries.
     pub session_pulls: usize,
     /// Shards that wait for a pull from one peer. Anti-entropy finds further shards later.
     pub lagging_shards: usize,
-    /// Pushes from one peer that are tracked because they arrived out of order.
+    /// Pushes (messages with a writer's new log entries) from one peer that are tracked because they arrived out of order.
     pub early_pushes: usize,
     /// Messages that wait until this node learns the configuration under which they were sent. Further messages are dropped.
     pub early_messages: usize,

@@ -1,4 +1,8 @@
 //! Messages with which a node recovers its lost votes in stored format 1. See `replica/membership/format1.rs`.
+//!
+//! A *vote* is a promise or an accepted value, and a *slot* holds a replica's votes on one row. A *roster* is the versioned list of a
+//! region's replicas that may write. A node's *store sequence* is a counter that increases as the node writes, which lets peers detect a
+//! disk that was emptied or rolled back.
 
 use std::sync::Arc;
 
@@ -16,7 +20,8 @@ use crate::version::{Ballot, ShardEpoch};
 pub struct Readmit {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch in which the sender will vote. The receiver adopts it before it responds.
+    /// The shard epoch in which the sender will vote. Votes from different epochs never count together. The receiver adopts
+    /// the epoch before it responds.
     pub epoch: ShardEpoch,
     /// A ballot of the sender. A receiver in the same region promises this ballot for the next roster of their replica set.
     pub ballot: Ballot,
@@ -57,7 +62,7 @@ pub struct HandoverRest {
     pub acceptor: Option<Acceptor>,
     /// The newest roster that the voter knows to be chosen.
     pub roster: Option<Arc<Roster>>,
-    /// The watermark that replaces the voter's dropped slots.
+    /// The upper bounds that replace the slots that the voter has garbage-collected.
     pub floor: Watermark,
     /// The time up to which the voter has retired tombstones.
     pub retired: Hlc,

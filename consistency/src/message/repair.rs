@@ -12,8 +12,9 @@ use crate::key::{KeyspaceId, Row, ShardId};
 use crate::sketch::{Secret, Symbols};
 use crate::version::{Origin, Seq};
 
-/// A message of the repair protocol. Each message of a comparison carries the comparison's number. The replica that leads comparisons
-/// reuses a few numbers.
+/// A message of the repair protocol. In a *comparison*, two replicas find the rows in which they differ. The *leader* requests a *sketch*
+/// from the *follower*: a compact summary of its rows, which consists of *symbols*. Each message of a comparison carries the comparison's
+/// number. The leader may reuse a number after its comparison has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Repair {
     /// Starts a comparison of some shards. The response contains the first symbols of a sketch.

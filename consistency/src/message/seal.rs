@@ -1,4 +1,7 @@
 //! Messages with which the replicas of a region seal one writer's logs. See `replica/membership/seal.rs`.
+//!
+//! A *seal* is a Paxos decision about where the writer's logs end. A *term* is a period in which the writer appends under
+//! one ballot, and a seal ends it.
 
 use super::Run;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
@@ -27,7 +30,7 @@ pub enum SealStep {
     Promised,
     /// Asks a replica to store the logs up to exactly these ends.
     Accept,
-    /// The sender has the logs only up to these positions, and needs the request again with the missing entries.
+    /// The sender has the logs only up to these positions, so the accept request must be sent again with the missing entries.
     Lacks,
     /// The sender has stored the logs up to the proposed ends.
     Accepted,

@@ -1,4 +1,8 @@
 //! Requests for a shard's state from its replicas, and their replies. See `replica/membership/transfer.rs`.
+//!
+//! A *vote* is a promise or an accepted value, and a *slot* holds a replica's votes on one row. Votes from different *shard epochs* never
+//! count together. A node's *store sequence* is a counter that increases as the node writes, which lets peers detect a disk that was
+//! emptied or rolled back. In stored format 1, a *roster* is the versioned list of a region's replicas that may write.
 
 use std::sync::Arc;
 
@@ -48,7 +52,7 @@ pub struct Rejoin {
     pub logs: Vec<Prefix>,
 }
 
-/// The state that a voter has kept about a node's lost store.
+/// A voter's knowledge of the logs and roster votes of a node that has lost its data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remains {
     /// The voter's positions in the node's logs. The position is 0 for a log that the voter has only heard of.
@@ -139,11 +143,11 @@ pub struct Page {
     pub next: Option<Bytes>,
     /// The position up to which the requester must apply each log to match the sender.
     pub logs: Vec<(Origin, Seq)>,
-    /// The watermark that replaces the sender's dropped slots.
+    /// The upper bounds that replace the slots that the sender has garbage-collected.
     pub watermark: Watermark,
     /// The time up to which the sender has retired tombstones.
     pub retired: Hlc,
-    /// The closed timestamps of absent nodes.
+    /// The closed timestamp of each absent node: the time up to which the sender has all of that node's writes.
     pub statements: Vec<Statement>,
     /// The start numbers and store sequences that the sender has seen from absent nodes.
     pub seen: Vec<(NodeId, Seen)>,

@@ -38,7 +38,7 @@ impl<V> Default for Acceptor<V> {
 /// A rejection because of a ballot that was already promised or accepted. The acceptor is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Nack {
-    /// The conflicting ballot. Its origin is the row's owner, to which the proposer should yield.
+    /// The conflicting ballot. Its origin identifies the proposer that currently wins the row, to which the rejected proposer should yield.
     pub promised: Ballot,
 }
 

@@ -1,4 +1,4 @@
-//! A batch in the form in which another node can apply it, and the results that this node returns.
+//! A batch of strong operations in the form in which another node can apply it, and the results that the other node returns.
 //!
 //! A coordinator can send its batch to two kinds of node:
 //!
@@ -30,9 +30,9 @@ pub struct Batch {
     pub oldest: u64,
     /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// The proposer's eventual state of the row. The proposer's sessions rely on this state, and the proposer may not be in the quorum.
-    /// `None` if a chosen value already contains the state, or if the batch travels with the proposer's promise, which reports the
-    /// state.
+    /// The proposer's eventual state of the row, which the receiver must absorb. The proposer's sessions may have seen this state, and the
+    /// quorum may not include the proposer. `None` if a chosen value already contains the state, or if the batch travels with the
+    /// proposer's promise, which reports the state.
     pub eventual: Option<Eventual>,
 }
 
@@ -64,7 +64,7 @@ pub struct Combined {
     pub voters: Vec<NodeId>,
     /// The number of round trips between regions since the batch was included.
     pub round_trips: u8,
-    /// Whether more operations arrived for the row. If so, the next batch should also go to this coordinator.
+    /// Whether more operations for the row arrived at the combining coordinator. If so, the receiver should send its next batch there too.
     pub busy: bool,
 }
 

@@ -1,8 +1,9 @@
 //! Fencing numbers, and the value that a failed compare-and-set may report.
 //!
-//! The fencing number of a strong write to a register is its strong version. Each strong write takes a version above that of the
-//! value it builds on, and expired values and tombstones keep theirs. When a row is garbage-collected, the shard's
-//! [`Watermark`](super::Watermark) keeps an upper bound, which travels with the votes during rebalancing and after a disk loss.
+//! A row's *strong version* is a number that increases with every strong write. The fencing number of a strong write to a register is its
+//! strong version. Each strong write takes a version above that of the value it builds on, and expired values and tombstones keep theirs.
+//! When a row is garbage-collected, the shard's [`Watermark`](super::Watermark) keeps an upper bound, which travels with the votes during
+//! rebalancing and after a disk loss.
 //!
 //! A register's etag starts with the strong version, so both functions here need only the etags in the core's replies.
 
@@ -40,7 +41,7 @@ pub fn is_current(holds: ValueType, failed: &[u8], read: &[u8], rules: Rules) ->
         return true;
     }
     if holds == ValueType::Multi {
-        // A read of siblings appends its context to the version.
+        // The etag of a read of siblings is the version followed by the read's context, so compare only the prefix.
         return !failed.is_empty() && read.starts_with(failed);
     }
     // A replica that missed a garbage collection can hold an old value with a higher version, so compare the times too.
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_live_strong_write_has_a_fence() {
+    fn only_an_unexpired_strong_write_has_a_fencing_number() {
         assert_eq!(fence_of(&etag(7, 1, STRONG, false)), Some(7));
         assert_eq!(fence_of(&etag(7, 1, STRONG, true)), None);
         assert_eq!(fence_of(&etag(7, 1, EVENTUAL, false)), None);
@@ -95,10 +96,10 @@ mod tests {
         assert!(!holds(&[], &failed));
         assert!(!holds(&failed, &etag(4, 40, STRONG, false)));
         assert!(!holds(&failed, &etag(5, 60, EVENTUAL, false)));
-        // One replica's clock does not decide whether a value has expired.
+        // One replica's clock does not decide whether a value has expired, so a read that differs only in expiry is not current.
         assert!(!holds(&failed, &etag(5, 50, STRONG, true)));
         assert!(!holds(&etag(5, 50, STRONG, true), &failed));
-        // The row was collected and written again, and the replica missed both.
+        // The replica missed that the row was garbage-collected and written again, so its read has a higher version but is older.
         assert!(!holds(&etag(0, 90, EVENTUAL, false), &failed));
     }
 

@@ -1,7 +1,8 @@
 //! The stored form of an accepted value whose request IDs are in separate records. It belongs to stored format 3.
 //!
-//! A hash of the session assigns each request ID to one of up to 128 *pages*. The number of pages grows with the table, so a page
-//! has only a few entries. A write stores the *head*, which is the value without its request IDs, and the pages that have changed.
+//! A value has a *table* with the latest request ID of each recent session. A hash of the session assigns each request ID to one of up to
+//! 128 *pages*. The number of pages grows with the table, so a page has only a few entries. A write stores the *head*, which is the value
+//! without its request IDs, and the pages that have changed.
 //!
 //! ```text
 //! head   1 | 0x80 0x00 | number of pages | digest of the table | ballot | value with an empty table
@@ -43,8 +44,8 @@ pub(crate) struct Paging {
 }
 
 impl Paging {
-    /// Divides a table into pages of at most `per_page` entries on average. Returns `None` if the table fits into one page, because
-    /// such a table stays in its value.
+    /// Divides a table into pages of at most `per_page` entries on average. Returns `None` if the table fits into one page, because such a
+    /// table is stored inside the value's record.
     pub(crate) fn of_table(table: &RequestIds, per_page: usize) -> Option<Paging> {
         let pages = table.len().div_ceil(per_page).next_power_of_two();
         (pages > 1).then(|| Paging {
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_cannot_be_mistaken_for_a_whole_value() {
+    fn a_value_stored_without_its_request_ids_cannot_be_decoded_as_a_whole_value() {
         let paging = Paging::of_table(&table(9, 1), 8).unwrap();
         let head = paging.head(Ballot::ZERO, &StrongValue::default());
         assert_eq!(Paging::of_record(&head), Some(paging));

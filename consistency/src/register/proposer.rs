@@ -2,6 +2,9 @@
 //!
 //! An [`Attempt`] collects promises for one ballot. A quorum of promises yields a [`Base`]: the accepted value with the
 //! highest ballot, merged with the reported eventual states. [`Base::propose`] applies batches to that value.
+//!
+//! A replica's *eventual state* is the row that results from its applied log entries. To *absorb* that state is to merge it into the value
+//! that will be proposed.
 
 use std::sync::Arc;
 
@@ -153,7 +156,7 @@ impl Base {
         }
         let mut outcomes = Vec::new();
         for batch in batches {
-            // There are at most 257 batches of 32 operations.
+            // A proposal has at most 257 batches of 32 operations, so the count fits into a `u16`.
             let first = u16::try_from(outcomes.len()).unwrap_or(u16::MAX);
             outcomes.extend(self.value.apply_group(batch, first, place));
         }

@@ -119,7 +119,8 @@ impl Reading {
         match (proven, behind) {
             (true, false) => Decision::Chosen(accepted, value),
             (false, false) => Decision::Resend(accepted, value),
-            // Resending would not add the eventual state, and a read must return everything that its quorum has.
+            // The quorum has eventual writes that the value lacks, and the read must return them. Resending the value would not add them,
+            // so the read is proposed like a write.
             (_, true) => Decision::Absorb,
         }
     }

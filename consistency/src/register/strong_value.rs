@@ -158,7 +158,7 @@ pub struct Place {
     pub hlc: Hlc,
     /// The row's value type.
     pub value_type: ValueType,
-    /// The watermark that replaces the shard's dropped values.
+    /// The upper bounds that replace the shard's garbage-collected values.
     pub floor: Watermark,
     /// The number of sessions whose latest request ID the value records. In production, it is
     /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX).
@@ -175,7 +175,8 @@ impl StrongValue {
         self.dedup_watermark = self.dedup_watermark.max(watermark.issued);
     }
 
-    /// The watermark that must replace this value if its slot is dropped. `promised` is the slot's promised ballot.
+    /// The watermark that must replace this value if garbage collection drops its slot, the acceptor's record of the row. `promised` is the
+    /// slot's promised ballot.
     pub fn watermark(&self, promised: Ballot) -> Watermark {
         let state = self.state.as_ref().map_or(0, State::strong_version);
         let behind = |remembered: &Remembered| Hlc(remembered.id.issued.0 + 1);
@@ -410,7 +411,8 @@ impl StrongValue {
     }
 
     fn next_version(&self, index: u16, rules: Rules) -> u32 {
-        // If a batch shared one version, its operations could overwrite each other.
+        // Each operation of a batch takes its own version, because operations with the same version could overwrite each
+        // other. Only a mutant shares one.
         let shared = rules.broken(Mutant::GroupSharesDot) && index > 0;
         self.latest_version().saturating_add(u32::from(!shared))
     }
@@ -445,7 +447,8 @@ impl StrongValue {
                 let after = self.bundle().ok()?.written(&alteration.writes)?;
                 register(after.stored())
             }
-            // An existing reset proves that all nodes read format 3, even if the coordinator has not learned that yet.
+            // A counter that already contains a reset proves that all nodes can read stored format 3, so write a reset even if the
+            // coordinator has not learned of that format yet.
             Action::Delete if self.state.as_ref().is_some_and(State::has_reset) => {
                 Some(State::counter_reset(self.state.as_ref()))
             }

@@ -1,4 +1,4 @@
-//! The watermark that replaces the slots of garbage-collected rows.
+//! The watermark that replaces the slots of garbage-collected rows. A *slot* holds an acceptor's promise and accepted value for one row.
 //!
 //! An acceptor may drop a slot only if doing so cannot change a decision. An absent slot is therefore not treated as
 //! empty. The shard's [`Watermark`] gives it three upper bounds:

@@ -1,8 +1,8 @@
 //! Compares a replica's state in memory with its store.
 //!
-//! A step must store everything that a restart needs in the same batch as the change itself. If it does not, the fault shows only when
-//! the node crashes before the next write of that record. The audit finds such a fault without a crash. It reads all metadata and
-//! slots, so only tests call it.
+//! A step must store everything that a restart needs in the same batch as the change itself. If it does not, the bug shows only when the
+//! node crashes before the next write of that record. The audit finds such a bug without a crash. It reads all metadata and all slots (the
+//! acceptor state of each row), so only tests call it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -25,7 +25,7 @@ impl Replica {
     /// # Errors
     /// [`Damaged`] if a record of metadata or of a slot is damaged.
     pub fn audit(&self, reader: &dyn Reader) -> Result<Vec<String>, Damaged> {
-        // A removed node keeps the records of the shards that it has released.
+        // Skip a removed node. It keeps the stored records of the shards that it no longer holds, so its store differs from its memory.
         if self.is_removed() {
             return Ok(Vec::new());
         }
@@ -42,7 +42,7 @@ impl Replica {
 
         let copies: BTreeMap<_, RowCopy> = by_shard(reader, layout::SNAPSHOT, layout::snapshot_of)?;
         let copies = copies.into_iter().map(|(shard, it)| (shard, Some(it)));
-        // The sender of the last page is not stored.
+        // `from`, the sender of the last copied page, exists only in memory, so leave it out of the comparison.
         let copy_of = |held: &Shard| held.copy.clone().map(|it| RowCopy { from: None, ..it });
         faults.extend(self.audit_records("row copy", copies.collect(), copy_of));
 

@@ -1,4 +1,5 @@
-//! The records that nearly every writing step changes: the log positions and the store sequence.
+//! The records that nearly every writing step changes: the log positions, and the *store sequence*, which counts the steps
+//! that have written.
 //!
 //! They must be in the same atomic batch as the entries and rows that they describe. Only their last values matter, and
 //! no step reads them. They are therefore written once, when the caller ends the batch.
@@ -50,7 +51,8 @@ impl Replica {
             self.bookkeeping.log_positions.insert((first, origin));
         }
         self.bookkeeping.store_sequence = true;
-        // A step without writes would look like a read, whose effects need not wait for a sync.
+        // If the step has changed only log positions, write the records now. A step without writes would look like a read, and its effects
+        // would be released without waiting for a sync.
         if !turn.has_written() {
             self.write_bookkeeping(|write| turn.write(write));
         }

@@ -9,7 +9,7 @@
 //! 4. Handle the internal events that subsystems have queued, until none is left.
 //! 5. Add the clock's upper bound to the step's writes if needed, and note the changed log positions for the end of the batch.
 //!    Then emit the writes, followed by the messages and replies.
-//!    Each message of the strong register names the newest write that it depends on.
+//!    Each message of the strong register names the newest write that it depends on, so that it need not wait for later writes.
 //!
 //! No internal event outlives its step, and log positions are stored in the same batch as the entries and rows that
 //! they describe.
@@ -161,7 +161,7 @@ impl Replica {
     /// Adds the writes that every step needs, and emits the step's effects.
     fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
         self.tally.count_later(turn.moved());
-        // The first step always writes. If a node that peers have heard from has an empty store, it must therefore have lost data.
+        // Make the first step on a new store always write. An empty store then proves data loss if peers have heard from this node before.
         let begins = self.store_sequence == 0;
         if (turn.has_written() || turn.has_effects() || begins || self.sessions.listens())
             && let Some((bound, urgent)) = self.clock.reserve()
@@ -211,7 +211,8 @@ impl Replica {
         }
         if let Err(ahead) = self.merge_clock(hlc) {
             if self.time.is_unsure(turn.now.monotonic) {
-                // The local clock may be wrong, rather than the sender's. The next clock reports from peers will show which clock it is.
+                // The local clock may be wrong, rather than the sender's, so drop the message without reporting a clock error. The next
+                // clock reports from peers will show which clock is wrong.
                 return;
             }
             turn.note(Note::ClockRefused);

@@ -14,16 +14,16 @@ pub(crate) enum InternalEvent {
     VoteLost,
     /// A peer has sent all of its data for a shard.
     Fetched(NodeId, ShardId),
-    /// A shard transfer is in progress, although log entries may have made it unnecessary. Repair and tombstone
-    /// collection wait for the transfer to end.
+    /// The log truncation pass found a shard whose transfer is still in progress. Log entries may have made the transfer unnecessary, and
+    /// it should then end, because repair and tombstone collection wait for it.
     StillCopied(ShardId),
     /// Entries of this node have been committed in a shard.
     Committed(ShardId),
     /// This node has received more of other nodes' writes to a shard.
     Progressed(ShardId),
-    /// The closed timestamp of a peer has advanced in all shards.
+    /// A peer's closed timestamp, the time up to which this node has all of that peer's writes, has advanced in all shards.
     ClosedFurther,
-    /// A job has stopped waiting, and must be served again from the beginning.
+    /// A request in progress has stopped waiting, and must be served again from the beginning.
     Ready(JobId),
     /// This node has learned a newer configuration, and can now process the messages that were sent under it.
     Configured,

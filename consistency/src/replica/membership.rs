@@ -77,7 +77,7 @@ pub(super) struct Membership {
     opened_sequence: u64,
     /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
-    /// Whether peers confirmed the previous start, if there was one.
+    /// Whether peers confirmed the store during the previous run, if there was one.
     previous_start_confirmed: bool,
     opened_newest: Hlc,
     /// Requests that wait until the node knows whether it can continue its logs.
@@ -158,7 +158,7 @@ impl Membership {
         std::mem::take(&mut self.early)
     }
 
-    /// Defers a job until peers have confirmed the store, or until a later stage is known.
+    /// Defers a request until peers have confirmed the store, or until this node learns of a later rebalancing stage.
     pub(super) fn hold_back(&mut self, id: JobId) {
         self.held_back.jobs.insert(id);
     }

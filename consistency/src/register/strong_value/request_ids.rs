@@ -206,7 +206,7 @@ impl Encode for Remembered {
         let id = input.get()?;
         let mut outcome: Outcome = input.get()?;
         if let Outcome::Done { etag, .. } | Outcome::ConditionFailed { etag } = &mut outcome {
-            // An entry can stay in memory for a long time, and must not keep its input alive.
+            // An entry can stay in memory for a long time. Copy the etag, so that it does not keep the whole input buffer allocated.
             *etag = Bytes::copy_from_slice(etag);
         }
         Ok(Remembered {
@@ -247,7 +247,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn changes_turn_any_table_into_any_other(
+        fn applying_the_changes_between_two_tables_turns_the_old_table_into_the_new(
             old in proptest::collection::vec((0..12u64, 0..3u32), 0..12),
             new in proptest::collection::vec((0..12u64, 0..3u32), 0..12),
         ) {

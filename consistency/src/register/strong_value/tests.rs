@@ -290,7 +290,7 @@ fn an_old_batch_is_applied_if_it_cannot_have_been_evicted() {
 }
 
 #[test]
-fn batches_under_one_ballot_have_their_own_tie_breakers() {
+fn set_adds_of_two_batches_under_one_ballot_get_distinct_ids() {
     let mut value = StrongValue::default();
     let place = place(4, ValueType::Set);
     let add = [operation(Action::AddElement, None)];
@@ -460,7 +460,7 @@ fn every_type_stays_writable_after_the_last_strong_version() {
         };
         let mut replica: Option<State> = None;
         for (n, action) in (1..=10).zip([add, remove].into_iter().cycle()) {
-            // The proposers' clocks run backwards.
+            // Each write has an earlier timestamp than the previous one, so the order of the writes cannot come from the clocks.
             let place = Place {
                 hlc: Hlc(1000 - n),
                 ..place(n, value_type)

@@ -26,8 +26,8 @@ impl Replica {
         if envelope.cluster != cluster || envelope.start < peer.fence.max(peer.start) {
             turn.note(Note::Fenced);
             if envelope.cluster == cluster && envelope.message == Message::StartAsk {
-                // The sender may be running on an old copy of its disk, and must learn that a newer run exists. If the newer
-                // run receives the answer instead, the answer is still correct.
+                // Answer a startup check even from an earlier run. The sender may be running on an old copy of its disk, and must learn
+                // that a newer run exists. If the newer run receives the answer instead, the answer is still correct.
                 self.on_start_ask(turn, envelope.from);
             }
             return false;
@@ -53,7 +53,8 @@ impl Replica {
             self.forget_replica(envelope.from);
         }
         if first {
-            // Store the peer's progress now, so that this node can detect it if the peer restarts with an empty store.
+            // Store the peer's store sequence (its count of writes) now, so that this node notices if the peer restarts with
+            // an empty store.
             self.store_seen(turn, envelope.from);
         }
         true
@@ -88,8 +89,8 @@ impl Replica {
         peer.answered_at = Some(now);
         peer.reset_connection_state();
         self.send_configuration(turn, node);
-        // A node that lost data also sends the startup check. The peer may know a higher start number for this node,
-        // and would then drop its messages.
+        // The startup check asks the peer what it has seen of this node's earlier runs. A node that lost data sends it too, because the
+        // peer may know a higher start number for this node, and would then drop this node's messages.
         if !self.votes() {
             self.send_startup_check(turn, node);
         }
@@ -185,7 +186,8 @@ impl Replica {
             self.forget_replica(from);
             self.drop_votes_of_lost();
         }
-        // Store the peer's progress, so that this node recognizes an older copy of the peer's disk even after a crash.
+        // The peer has started voting. Store its store sequence, so that this node recognizes an older copy of the peer's
+        // disk even after a crash.
         if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
             self.store_seen_of(turn, from);
         }

@@ -28,7 +28,7 @@ impl Replica {
         self.watch_job(job);
     }
 
-    /// Admits an open job, and routes it to the node or subsystem that serves it.
+    /// Validates a request in progress (a *job*), and routes it to the node or subsystem that serves it.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
         if !self.admits_stage(turn, id) {
             return;

@@ -72,7 +72,7 @@ pub(crate) fn check(
         );
         return refuse(Reason::Invalid, message);
     }
-    // A time to live needs a value that can expire.
+    // Reject a time to live unless at least one change writes a value that can expire.
     match request.ttl.is_some() && !changes.iter().any(|change| written(change).is_some()) {
         true => refuse(
             Reason::Invalid,

@@ -46,8 +46,8 @@ pub(crate) struct ShareWaiter {
 
 /// Spending this node's share, and requesting shares from other nodes.
 impl Replica {
-    /// Whether this node's shares cover everything that a command spends. If they do not, this node requests the rest
-    /// from other nodes, and the job waits.
+    /// Whether this node's shares cover everything that a command spends. If they do not, this node requests the rest from other nodes, and
+    /// the request `id` waits for them.
     pub(crate) fn has_enough_shares(
         &mut self,
         turn: &mut Turn<'_>,
@@ -107,7 +107,8 @@ impl Replica {
             return quota.share(|_| true);
         }
         match self.membership.standing() {
-            // Late writes (from before this region's eviction) may have spent the shares of this node's earlier incarnations.
+            // Late writes (from before this region's eviction) may have spent the shares of this node's earlier incarnations, so count only
+            // the shares of the current incarnation.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
                 let own = self.logs.origins().iter().filter(present);
@@ -117,7 +118,8 @@ impl Replica {
             Standing::Asking { .. } if self.rules.broken(Mutant::SharesTakenInDoubt) => {
                 quota.share(|node| node == self.me.node)
             }
-            // Earlier runs may have spent their shares in entries that were lost with the end of the log.
+            // Peers have not confirmed the store yet, so earlier runs may have spent their shares in log entries that this store has lost.
+            // Count only the share of the log that this run has started.
             Standing::Asking { .. } => {
                 let fresh = self.logs.fresh_origin();
                 fresh.map_or(0, |origin| quota.share_of(*origin))
@@ -126,8 +128,8 @@ impl Replica {
         }
     }
 
-    /// This node may hold shares on behalf of former replicas. Extends a change so that it also transfers those shares to this
-    /// node. This keeps every share from becoming negative, even if rebalancing later gives another node the role of holding them.
+    /// Extends a change so that it also transfers to this node the shares that it holds on behalf of former replicas (see `holder`).
+    /// Recording the transfer keeps every share from becoming negative, even if rebalancing later makes another node the holder.
     pub(crate) fn with_inherited(
         &self,
         mut change: Quota,
@@ -194,7 +196,7 @@ impl Replica {
             }
         }
         if lacking > 0 && self.is_handed_over(&row) {
-            // The rest may become available when rebalancing ends.
+            // The missing amount may become available when rebalancing ends, so wait without requesting shares instead of failing.
             asked.clear();
         } else if lacking > 0 {
             let message = format!(

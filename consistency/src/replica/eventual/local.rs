@@ -136,7 +136,8 @@ impl Replica {
             bytes += key.len() + value.len();
             match scanned(key, &value, moment) {
                 Ok((row, record)) => {
-                    // The session also observes the deleted rows that the page omits.
+                    // Add every visited row to the session token, because the session also observes the deletions of the
+                    // rows that the page omits.
                     let context = record.context();
                     #[cfg(feature = "mutants")]
                     let context = self.mutate_page_context(context, row.is_some());
@@ -180,7 +181,7 @@ impl Replica {
             answer,
             level: request.level,
             context,
-            // Stay within the clock's stored upper bound. A later timestamp would make even a read wait for a sync.
+            // The reply's timestamp stays within the clock's stored upper bound. A later timestamp would make even a read wait for a sync.
             hlc: self.clock.within_reserve(),
             receipt: Receipt {
                 staleness: self.staleness(turn.now.monotonic, shard),
@@ -375,7 +376,8 @@ impl Replica {
         element.remove_observed()
     }
 
-    /// Whether a delete of a counter writes a reset. Until all nodes can read resets, it subtracts the observed value.
+    /// Whether a delete of a counter writes a *reset*, a state that cancels the observed increments. Until all nodes can read resets, a
+    /// delete subtracts the observed value instead.
     pub(crate) fn resets_counters(&self) -> bool {
         self.writes_format_3() && !self.rules.broken(Mutant::CounterDeleteSubtracts)
     }
@@ -387,7 +389,8 @@ impl Replica {
         row: &Row,
         origin: Origin,
     ) -> Result<State, Refusal> {
-        // An existing reset proves that all nodes read format 3, even if this node has not learned that yet.
+        // A counter that already contains a reset proves that all nodes can read stored format 3, so write a reset even if this node has
+        // not learned of that format yet.
         if self.resets_counters() || before.is_some_and(State::has_reset) {
             return Ok(State::counter_reset(before));
         }
@@ -396,7 +399,8 @@ impl Replica {
         self.count(before, row, amount, origin)
     }
 
-    /// A change with the origin's new absolute totals for a counter.
+    /// A change that adds `amount` to a counter. It contains the new totals of all increments and all decrements by the log writer
+    /// `origin`, so it is safe to apply twice.
     fn count(
         &self,
         before: Option<&State>,
@@ -420,8 +424,8 @@ impl Replica {
         Ok(State::Counter(Counter::of(actor, totals)))
     }
 
-    /// An actor's totals for a counter, including this node's uncommitted entries. Takes the maximum, because the entry of a
-    /// strong write may carry older totals of the same actor.
+    /// One writer's totals of increments and decrements for a counter, including this node's uncommitted entries. Takes the maximum,
+    /// because the entry of a strong write may carry older totals of the same writer.
     fn logged_totals(&self, row: &Row, actor: Actor, applied: (u64, u64)) -> (u64, u64) {
         let changes = self.uncommitted_changes(row);
         changes

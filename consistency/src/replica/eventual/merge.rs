@@ -1,8 +1,9 @@
 //! Restores rows from a backup by appending them to the node's own log as ordinary entries.
 //!
-//! Merging is idempotent, so a row can be restored over any existing state, and more than once. The row normally keeps
-//! its stamps and dots. The results of another cluster's strong operations get new IDs (`value/chains.rs`). The causal
-//! dependencies of the original writes are not restored, because a backup is not a snapshot of one moment.
+//! Merging is idempotent, so a row can be restored over any existing state, and more than once. The row normally keeps its *stamps* (the
+//! versions that order register writes) and its *dots* (the IDs of the log entries that wrote it). The results of another cluster's strong
+//! operations get new IDs (`value/chains.rs`). The causal dependencies of the original writes are not restored, because a backup is not a
+//! snapshot of one moment.
 
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};
@@ -58,8 +59,9 @@ impl Replica {
         })
     }
 
-    /// Whether a row from a backup contains only data that has since been deleted here. If the tombstone has been collected, the check
-    /// uses the collection's watermark: this node has applied all of the cluster's writes up to that time, except for lost writes.
+    /// Whether a row from a backup contains only data that has since been deleted here. If the tombstone has been garbage-collected, the
+    /// check uses the shard's `retired` watermark: this node has applied all of the cluster's writes up to that time, except for lost
+    /// writes. Any other write up to that time that is missing from the row must have been deleted.
     pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
         let Command::Merge(row, cluster, state) = command else {
             return false;
@@ -103,8 +105,8 @@ impl Replica {
     /// - If tombstones have been collected since the backup, the merge must not restore the writes that they deleted.
     /// - An old write that those tombstones did not delete counts as a new write. Its version is above the tombstones,
     ///   and below all newer writes.
-    /// - A write from an outdated store (`membership/rejoin/stores`) takes the dot of the merging entry, because no
-    ///   replica will ever apply its original entry.
+    /// - A late write from an evicted region (`membership/rejoin/stores`) takes the dot of the merging entry, because no replica will ever
+    ///   apply its original entry.
     pub(crate) fn merge_from_same_cluster(
         &self,
         row: &Row,
@@ -119,8 +121,8 @@ impl Replica {
             State::Register(mut register) => {
                 let forgotten = record.is_none_or(|it| it.retired);
                 let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
-                // The write's strong version may date from before the row's tombstone was collected. Later writes
-                // started again at version 0, and would wrongly lose to it.
+                // A late write's strong version may date from before the row's tombstone was collected. Later writes started again at
+                // version 0, and would wrongly lose to it, so lower its version to the row's current one.
                 let (was, here) = (
                     register.marker.strong_version,
                     record.map_or(0, |it| it.state.strong_version()),
@@ -156,7 +158,8 @@ impl Replica {
         let applied = |dot: Dot| held.is_some_and(|held| held.applied(dot.origin) >= dot.seq);
         let late = |dot: Dot| self.is_late_entry(shard, dot);
         let added = element.adds().any(late);
-        // The new add replaces this node's earlier adds, so it must not expire before them.
+        // A late add is logged below as a new add of this node. That add replaces this node's earlier adds, so it takes the later of the
+        // restored and the stored expiry times.
         let stored = record.map(|it| &it.state).filter(|it| it.present());
         let expiries = [Some(element.expires_at()), stored.map(State::expires_at)];
         let is_permanent = expiries.contains(&Some(Hlc::ZERO));

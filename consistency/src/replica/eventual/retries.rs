@@ -61,7 +61,7 @@ pub(crate) struct RecentRequests {
     elsewhere: BoundedMap<(u64, u32), ()>,
     /// A request that was issued before this time may have been accepted and then evicted.
     watermark: Hlc,
-    /// A higher watermark, which applies to retries while the store may have lost data.
+    /// A higher watermark, which applies to retries until peers have confirmed that this node's store has not lost data.
     unconfirmed_watermark: Hlc,
     /// Whether rebalancing has added this node to the cluster since startup.
     has_joined: bool,
@@ -196,7 +196,7 @@ impl RecentRequests {
         }
     }
 
-    /// Remembers that a request existed after its answer has been evicted.
+    /// Records the number and issue time of a request whose answer has been evicted, so that a retry is not mistaken for a new request.
     fn pass(&mut self, id: RequestId) {
         let (seq, issued) = match self.passed.get(&id.session) {
             Some((seq, issued)) => (id.seq.max(*seq), id.issued.max(*issued)),
@@ -246,7 +246,8 @@ impl Replica {
         (elsewhere && is_remembered_here(request)).then_some(node)
     }
 
-    /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the job has ended.
+    /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the
+    /// request has ended.
     pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
         let Some(request) = self.jobs.get(&id).map(|job| &job.request) else {
             return true;

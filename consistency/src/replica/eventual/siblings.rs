@@ -44,9 +44,9 @@ impl Replica {
         Some(Siblings::change(before, name, value, &seen).map_err(unwritable))
     }
 
-    /// Renames the siblings in a local entry that is about to be appended again at a new position, because a sibling's
-    /// ID is its log position. No replica has applied the entry yet. With the old ID, a reader could appear to have
-    /// seen the writes that precede the old position.
+    /// Gives new IDs to the siblings in a local entry that is about to be appended again at a new position, because a sibling's ID is its
+    /// log position. No replica has applied the entry yet. With the old ID, a client that reads the sibling could appear to have seen the
+    /// writes that precede the old position.
     pub(crate) fn rename_siblings(
         &mut self,
         turn: &mut Turn<'_>,

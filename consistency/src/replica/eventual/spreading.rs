@@ -162,7 +162,7 @@ impl Replica {
             return Ok(());
         }
         if self.is_collecting_shares(&row) {
-            // A transfer would give away the shares that the waiting write has collected.
+            // A waiting write is collecting shares of this quota. A transfer would give them away, so check the row again later.
             self.eventual.spreading.enqueue(row, turn.now.monotonic);
             return Ok(());
         }

@@ -1,17 +1,17 @@
 //! Anti-entropy: finds and fetches the log entries that pushes did not deliver.
 //!
-//! Logs have no gaps, so a version vector describes exactly which entries a replica has (as in Scuttlebutt, van Renesse
-//! et al. 2008). The cost therefore depends on the number of missing entries. An idle pair of nodes exchanges one
-//! digest per second.
+//! Logs have no gaps, so a *version vector* (a replica's position in each log of a shard) describes exactly which entries the replica has,
+//! as in Scuttlebutt (van Renesse et al. 2008). The cost therefore depends on the number of missing entries. An idle pair of nodes
+//! exchanges one digest per second.
 //!
 //! 1. Each heartbeat contains a digest of the sender's version vectors for the shards that both nodes store.
 //! 2. If the digest differs from its own, the receiver sends `ExchangeRequest` with one digest per group of shards.
 //! 3. The peer returns the vectors of the groups that differ, in `ExchangeReply`.
 //! 4. The receiver sends `Pull` for each shard in which it is behind, and gets `Entries`.
 //!
-//! Any replica that has an entry can serve it. `Entries` also contains *statements*: the closed timestamp of each
-//! writer, with the log positions that it depends on. A replica that is cut off from a writer can therefore get both
-//! the writer's entries and its closed timestamp from a third replica.
+//! Any replica that has an entry can serve it. `Entries` also contains *statements*: the closed timestamp of each writer (the time up to
+//! which the sender has all of that writer's entries), with the log positions that it depends on. A replica that is cut off from a writer
+//! can therefore get both the writer's entries and its closed timestamp from a third replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -68,8 +68,8 @@ impl Replica {
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let mut digests = self.group_digests(turn, with).to_vec();
-        // `stable` change streams need the peer's log positions in these groups. The peer returns only the groups whose
-        // digests differ, so invert their digests to force a difference.
+        // `stable` change streams wait until the peer has confirmed the entries of evicted nodes, so they need its log positions in these
+        // groups. The peer returns only the groups whose digests differ, so invert the digests to force a difference.
         for group in self.groups_with_unconfirmed_evicted_logs(with) {
             digests[group] = !digests[group];
         }
@@ -172,7 +172,7 @@ impl Replica {
     ) {
         let now = self.asked_at(turn);
         for (shard, lag) in lags {
-            // A shard transfer uses only the nearest replica.
+            // Queue no pull for a shard whose rows are being copied, because a shard transfer uses only the nearest replica.
             if !self.is_copying(shard)
                 && let Some(peer) = self.peers.get_mut(&from)
             {
@@ -344,7 +344,8 @@ impl Replica {
         if more && self.applied_in(shard) > before {
             self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
-            // The pull was sent since this node's startup, and no entry is missing up to the positions that the peer has reported.
+            // This node now has all of the peer's data for the shard: the reply answers a pull of the current run, and no entry is missing
+            // up to the positions that the peer has reported.
             turn.emit(InternalEvent::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);

@@ -4,6 +4,10 @@
 //! A new entry becomes durable with the batch of its step. If the region has one replica of the shard, that commits the
 //! entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a majority has
 //! stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
+//!
+//! To *ship* an entry is to push it to other regions. A node's *neighbours* are the other replicas of the shard in its region. A *term* is
+//! a period in which the node appends under one ballot. When a term ends, the region decides where the node's logs end, and uncommitted
+//! entries beyond that end are *void*: the next term reuses their positions (`term.rs`).
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::RangeInclusive;
@@ -128,8 +132,8 @@ impl Replica {
     fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let takes = self.peers.get(&node).is_some_and(|p| p.up)
             && self.committers(shard).is_some_and(|it| it.has(node));
-        // Push only after the region has confirmed this node's store. A store that was rolled back could resend entries
-        // beyond the log ends in a roster, which could restore rows whose tombstones have been collected.
+        // Push only after the region has confirmed that this node's store has not lost data. A store that was rolled back could resend
+        // entries beyond the log ends that the region has decided, which could restore rows whose tombstones have been collected.
         let is_sure = self.remembers_promises(shard) || self.rules.broken(Mutant::PushedInDoubt);
         // Nothing is pushed between two terms.
         let Some(term) = self.open_term(shard).filter(|_| takes && is_sure) else {
@@ -256,8 +260,9 @@ impl Replica {
         turn.emit(InternalEvent::Committed(shard));
     }
 
-    /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them back
-    /// as committed. Skips a push number, so that receivers see a gap and do not assume that they have all older entries.
+    /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them
+    /// back as committed. Pushes to each peer are numbered, so this also skips a number: receivers then see a gap, and do
+    /// not assume that they have all older entries.
     pub(crate) fn drop_uncommitted(
         &mut self,
         shard: ShardId,
@@ -454,7 +459,8 @@ impl Replica {
         *known = before.max(seq.min(if may_be_void { log.applied } else { log.logged }));
         let now_held = *known;
         if now_held == before {
-            // The peer has made no progress, so the entries in flight may have arrived after a gap.
+            // The peer has made no progress, so it may have discarded the entries in flight because earlier ones were missing. Resend the
+            // unacknowledged entries if they are overdue.
             self.push_again_to(turn, shard, origin, from);
             return;
         }

@@ -2,6 +2,9 @@
 //!
 //! The resulting rows are the *eventual view*, which eventual and session reads return. If the entries have been
 //! truncated, a shard transfer delivers their effects instead (`membership/transfer/rows.rs`).
+//!
+//! A stored entry is *logged*, and is applied only once it is known to be committed. Until then, it can become *void*: the writer's region
+//! can decide that the log ends before it (`term.rs`).
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
@@ -79,7 +82,8 @@ impl Replica {
         if more {
             (log.logged, log.bytes) = (logged, bytes);
             turn.move_log(shard, origin);
-            // Store the writer's progress in the same batch, so that this node can detect it if the writer loses these entries.
+            // Store the writer's store sequence (its count of writes) in the same batch, so that this node notices if the
+            // writer later loses these entries.
             self.store_seen_of(turn, origin.node);
         }
         self.apply_entries(turn, shard, origin, committed.min(logged), |seq| {
@@ -107,12 +111,13 @@ impl Replica {
         shard: ShardId,
         origin: Origin,
     ) {
-        // Announce the entries like new local ones, so that peers that lack them pull them.
+        // Announce these entries in heartbeats as if this node had just written them, so that peers that lack them pull them.
         self.note_assigned(shard);
         let held = self.shards.get(&shard);
         let ended = held.is_some_and(|held| held.ends.contains_key(&origin))
             || self.has_ended_with_loss(origin);
-        // A new replica gets back the entries that it wrote when it held the shard earlier.
+        // A new replica during rebalancing (a *learner*) is also exempt: it may have held this shard before, so receiving its own old
+        // entries does not indicate data loss.
         if !ended && !self.is_learner(shard) {
             self.lose_data(turn);
         }
@@ -162,7 +167,8 @@ impl Replica {
             };
             let _ = self.merge_clock(entry.hlc);
             self.apply_entry(turn, region, entry);
-            // A new replica also copies the logs of the node that previously had its node number.
+            // A new replica also copies the logs of the node that previously had its node number. It did not accept the requests in those
+            // logs, so it records them as accepted elsewhere.
             let is_foreign = origin.node != self.me.node
                 || (self.is_learner(shard)
                     && !self.rules.broken(Mutant::PredecessorRequestRepeated));

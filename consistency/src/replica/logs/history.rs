@@ -10,8 +10,8 @@
 //! marks (09:00, entry 120) and (10:00, entry 300). At 01:00 on the next day, the first segment expires. The log's
 //! history now begins after entry 120, and the store may delete the entries up to there.
 //!
-//! The *beginning* of each log's history is stored. Every applied entry after that position is in the store. At or
-//! before it, the store may return anything, including void entries, so readers must not look there.
+//! The *beginning* of each log's history is stored. Every applied entry after that position is in the store. At or before it, the store may
+//! return anything, including entries that were never committed, so readers must not look there.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -201,7 +201,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Reports again at startup which entries the store may delete.
+    /// At startup, reports to the store again which entries of each log it may delete.
     pub(crate) fn emit_all_dispensable(&mut self, turn: &mut Turn<'_>) {
         self.logs.history.store(turn);
         for (shard, held) in &self.shards {
@@ -217,7 +217,7 @@ impl Replica {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
-            // Older entries are still being copied, and the store must not discard them.
+            // Allow no deletion while older entries may still be copied from another replica, because the store would discard them.
             if self.may_extend_history(shard) {
                 return;
             }

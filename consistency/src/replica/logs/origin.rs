@@ -1,4 +1,5 @@
-//! Chooses the origin under which this node appends entries.
+//! Chooses the origin under which this node appends entries. An *origin* is the only writer of a log: a node ID and a random
+//! incarnation number.
 //!
 //! A node normally continues its logs after a restart. If its store may have lost the end of a log, however, continuing
 //! could give two different entries the same number. A node that must write while it is not sure where its logs end
@@ -98,7 +99,8 @@ impl Replica {
         self.logs.origins.all = told.into_iter().filter(|it| !known.contains(it)).collect();
         self.logs.origins.all.extend(known);
         if self.may_configure() {
-            // Format 1 cannot decode this count, and records the ends of the logs in a roster instead.
+            // Set the count only if all nodes can read stored format 2. Format 1 cannot decode it, and records the ends of the logs in a
+            // roster (`membership/format1.rs`) instead.
             self.logs.origins.lost = self.logs.origins.all.len();
         }
         self.store_origins(turn);

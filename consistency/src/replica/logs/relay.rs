@@ -19,7 +19,8 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Sends `message` to nodes in one other region, through a relay if one is reachable. Each receiver of a push gets its own [`Place`].
+    /// Sends `message` to nodes in one other region, through a relay if one is reachable. Pushes of log entries are numbered for each
+    /// receiver, so each receiver gets its own [`Place`] in that sequence.
     pub(crate) fn send_to_region(
         &mut self,
         turn: &mut Turn<'_>,
@@ -71,7 +72,8 @@ impl Replica {
         inclined.find_map(|node| receivers.iter().position(|it| it.node == *node))
     }
 
-    /// Avoids relays for a while after a relayed value was not accepted in time. A relay may be cut off from its neighbours.
+    /// Avoids relays for a while after a relayed value was not accepted in time, because the relay may be cut off from the
+    /// other replicas in its region.
     pub(crate) fn avoid_relays(&mut self, turn: &Turn<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
         self.logs.relays_avoided_until = turn.now.monotonic + shunned;

@@ -2,6 +2,9 @@
 //!
 //! No timer repeats a push: a receiver that misses one pulls the entries (`anti_entropy.rs`). Unless a client is waiting
 //! for other regions, each region receives one copy (`relay.rs`).
+//!
+//! A node's *neighbours* are the other replicas of the shard in its region. The pushes to each node in another region are numbered, so that
+//! the receiver can detect a missing push.
 
 use std::sync::Arc;
 
@@ -117,7 +120,8 @@ impl Replica {
     /// `None` if the node is not connected.
     fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
         let peer = self.peers.get_mut(&node)?;
-        // Pushes within a region are not numbered. The peer may receive the entries of other shards as a neighbour, outside this sequence.
+        // Number only the pushes to other regions. A peer in this region may also receive uncommitted entries of other shards, which are
+        // not numbered, so a sequence would not cover all entries.
         let place = (peer.region != self.me.region).then(|| peer.next_place(complete));
         if !whole {
             peer.skip_push();

@@ -9,7 +9,11 @@
 //! - `Acknowledge` and `Committed` messages name their term. Within a region, the receiver ignores them if it knows a
 //!   different term.
 //!
-//! In stored format 1, rosters take the place of seals (`membership/format1/rosters.rs`).
+//! A *seal* is the region's decision about where a writer's logs end. After a seal, a replica can *vouch* for an
+//! unresponsive writer: it states in heartbeats that the writer has written nothing beyond the seal. A *neighbour* is
+//! another replica of the shard in the same region.
+//!
+//! In stored format 1, *rosters*, which list the replicas that may write, take the place of seals (`membership/format1/rosters.rs`).
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -152,8 +156,9 @@ impl Replica {
         }
         self.membership.recheck_seals_of(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
-            // This node's vouching for the writer may have changed, so the next heartbeat must list the shard. If the
-            // vouching has ended, skip a push number, so that later pushes do not extend the vouching of the last heartbeat.
+            // Whether this node vouches for the writer may have changed, so the next heartbeat must list the shard. If it no longer
+            // vouches, skip a number in the sequence of pushes. Peers would otherwise take later pushes as proof that the last heartbeat's
+            // claim about the writer still holds.
             self.note_assigned(shard);
             if seal.chosen_in.is_none() {
                 self.peers.values_mut().for_each(|it| it.skip_push());

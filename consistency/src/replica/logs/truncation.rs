@@ -185,7 +185,7 @@ impl Replica {
     }
 
     fn elsewhere(&self, held: &Shard, origin: Origin) -> ReplicatedPositions {
-        // The acknowledgements of a replica that lost its disk were discarded when this node learned of the loss.
+        // These positions exclude lost data: a replica's acknowledgements are discarded when this node learns that it has lost its disk.
         let holds = |node| held.acknowledged.get(&(origin, node)).copied().unwrap_or(0);
         // An evicted or force-removed node needs no entries. If it returns, it copies the rows.
         let lacks = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
@@ -251,7 +251,7 @@ impl Replica {
             return;
         }
         match origin.node == self.me.node {
-            // A reply may be waiting for this acknowledgement.
+            // For a local log, handle the position as an acknowledgement, because a client's reply may be waiting for it.
             true => self.on_acknowledge(turn, from, shard, origin, seq),
             false => *known = seq,
         }

@@ -27,13 +27,13 @@ use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 
-/// Bytes of conflicts that one step checks for departed keyspaces. The limit keeps the step short.
+/// The maximum bytes of conflicts that one step checks to find those whose keyspace has left the region. The limit keeps the step short.
 const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// The in-memory state of the conflict log.
 #[derive(Clone, Debug)]
 pub(crate) struct ConflictLog {
-    /// A copy of the stored extent.
+    /// A copy of the stored record with the log's range and size.
     extent: ConflictLogExtent,
     /// A lower bound on the time at which the oldest conflict was found.
     oldest: Hlc,
@@ -64,7 +64,7 @@ impl Maintenance {
         self.conflicts.bytes_max = bytes as u64;
     }
 
-    /// Records a conflict between the two states in `met`.
+    /// Records `conflict`. `met` holds the states of the two conflicting writes.
     pub(crate) fn keep_conflict(
         &mut self,
         turn: &mut Turn<'_>,
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicts_of_a_departed_keyspace_are_dropped() {
+    fn conflicts_of_a_keyspace_that_left_the_region_are_dropped() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
         let mut turn = Turn::new(at(1000), &EmptyStore);
         meet(&mut conflicts, &mut turn, 1, 10);

@@ -30,7 +30,7 @@ pub(crate) struct TombstoneSearch {
     passed: Option<(Hlc, ShardId)>,
     /// The last row that the search visited.
     pub(crate) seen: Option<(ShardId, Bytes)>,
-    /// The key after which the last batch of tombstones was found, and how often that batch has been retried.
+    /// The shard and key at which the search that found the last batch of tombstones started, and how often that batch has been retried.
     batch: (Option<(ShardId, Bytes)>, u8),
     /// Whether this node has since resent or proposed a deletion for a row of the last batch, which makes a retry worthwhile.
     pub(crate) votes_fixed: bool,
@@ -85,7 +85,8 @@ impl Replica {
                 break;
             };
             let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
-            // Even an empty shard costs a store lookup, and after a restart every shard that was ever written is due.
+            // Charge the budget for the shard itself. Even an empty shard costs a store lookup, and after a restart the search visits every
+            // shard that was ever written.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
             let last = last.filter(|_| !self.rules.broken(Mutant::TombstoneSearchEndsAfterBatch));
             self.maintenance.collection.search.seen = last.map(|last| (shard, last));
@@ -150,12 +151,13 @@ impl Replica {
     ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
         if !self.may_collect(turn.now, shard) {
-            // A replica has become unavailable. A later search covers the rest of the shard.
+            // A replica has become unavailable. Register the shard again, so that a later search covers the rest of it.
             self.note_deleted(shard, Hlc::ZERO);
             return Ok((rows, None));
         }
         if after.is_empty() {
-            // The scan registers the shard again if it finds any tombstone, including one that is too recent.
+            // A scan of the whole shard starts, so remove the shard from `deleted`. The scan adds it again if it finds any tombstone,
+            // including one that is too recent.
             self.forget_deleted(shard);
         }
         let before = turn.now.oldest_kept(self.retention.deleted);
@@ -171,7 +173,7 @@ impl Replica {
             }
             rows.len() < self.batches.collected_rows
         });
-        // There may be more tombstones after a damaged row.
+        // A damaged row ends the scan, and more tombstones may follow it, so register the shard again even if none was found.
         let first = first.or(looked.is_err().then_some(Hlc::ZERO));
         if let Some(first) = first {
             self.note_deleted(shard, first);

@@ -4,8 +4,8 @@
 //! faults, so replicas compare the rows themselves, periodically or at an operator's request. A *comparison* covers a
 //! few shards and two replicas, the *leader* and the *follower*:
 //!
-//! 1. The leader requests a [sketch](crate::sketch) of the follower's rows, and builds its own sketch of the same
-//!    shards.
+//! 1. The leader requests a [sketch](crate::sketch) of the follower's rows, and builds its own sketch of the same shards. A sketch is a
+//!    compact summary that consists of *symbols*, and more symbols can identify more differing rows.
 //! 2. The leader decodes the difference between the sketches, which identifies the rows that differ.
 //! 3. The leader requests the rows that it lacks, and sends the rows that the follower lacks.
 //! 4. Both replicas merge the rows that they receive.
@@ -153,7 +153,7 @@ struct LeaderComparison {
     /// The peer's symbols, if they arrived during the local scan.
     theirs: Option<Sketch>,
     difference: Difference,
-    /// The count of each symbol of the difference.
+    /// The `count` field of each symbol of the difference, from which the number of differing rows is estimated.
     counts: Vec<u8>,
     /// Whether rows remain to be sent (`sending`) or received (`receiving`).
     sending: bool,
@@ -220,7 +220,8 @@ impl Replica {
         });
     }
 
-    /// Schedules another comparison of a shard soon, because a received row was too old to merge.
+    /// Schedules another comparison of a shard soon. The peer sent a row that could not be merged, because it may contain data that this
+    /// replica has garbage-collected.
     fn compare_again(&mut self, now: Duration, with: NodeId, shard: ShardId) {
         let sweep = self.maintenance.repairs.sweep.get_or_insert_with(|| Sweep {
             whole: false,
@@ -371,8 +372,8 @@ impl Replica {
         }
     }
 
-    /// Picks a short comparison number at random, so that a delayed message is unlikely to match it. In each pair of nodes, one uses even
-    /// numbers and the other odd numbers.
+    /// Picks a short comparison number at random, so that a delayed message of an earlier comparison is unlikely to match it. In each pair
+    /// of nodes, one uses even numbers and the other odd numbers.
     fn free_number(&mut self, with: NodeId) -> u64 {
         let odd = u64::from(self.me.node > with);
         loop {
@@ -551,7 +552,8 @@ impl Replica {
                 if first >= most {
                     return self.exchange_all(turn, number);
                 }
-                // Three symbols for every two differing items are usually enough. Otherwise, request a quarter more each time.
+                // Three symbols for every two differing rows are usually enough. If that estimate is too low, request at least a quarter
+                // more symbols each time.
                 let more = theirs.rows as i64 - ours.rows as i64;
                 let expected = guess(&led.counts, more).saturating_mul(3) / 2;
                 let end = expected.max(first + first / 4) + REPAIR_SYMBOLS_FIRST / 3;
@@ -617,7 +619,7 @@ impl Replica {
             let rows = there.map(|there| there.into_iter().collect());
             self.send_repair_message(turn, with, Repair::Send { number, rows });
         } else {
-            // The follower has nothing to send, and can free its place for the next comparison.
+            // The follower has nothing to send. `Later` ends the comparison there, so that the follower can accept another one.
             self.send_repair_message(turn, with, Repair::Later { number });
         }
         self.end_comparison_if_done(turn, number);
@@ -747,7 +749,7 @@ impl Replica {
             return self.send_repair_message(turn, with, Repair::Later { number });
         }
         if let Some(before) = self.maintenance.repairs.answered.remove(&(with, number)) {
-            // The request is a duplicate, or the leader has restarted.
+            // A comparison with this number exists, so the request is a duplicate or the leader has restarted. Drop the earlier scan.
             self.maintenance
                 .repairs
                 .passes
@@ -822,7 +824,8 @@ impl Replica {
         };
         let is_old = retired < watermarks.gone || self.may_be_forgotten(&row, &record, retired);
         if is_old && !self.rules.broken(Mutant::MendsForgotten) {
-            // The sender read the row while it still had data that this replica has garbage-collected.
+            // The sender may have read the row while it still had data that this replica has garbage-collected. Merging could restore that
+            // data, so skip the row and compare the shard again later.
             if !self.rules.broken(Mutant::RefusedForGood) {
                 self.compare_again(turn.now.monotonic, from, shard);
             }

@@ -17,9 +17,10 @@
 //! stop at any point: a later collection finds the rows that only some replicas have retired or removed. Two replicas
 //! can lead at the same time. A replica retires rows in the order in which their collections began.
 //!
-//! An interrupted collection can leave the replicas with different `retired` watermarks. If no tombstone remains, no
-//! later collection aligns them. A replica rejects old rows from a peer with a lower watermark, which would block
-//! repair. Repair therefore starts a collection without rows, which only raises the watermark on all replicas.
+//! A shard's `retired` watermark on a replica is the start time of the newest collection whose retire phase it has run. An interrupted
+//! collection can leave the replicas with different watermarks. If no tombstone remains, no later collection aligns them. A replica rejects
+//! old rows from a peer with a lower watermark, which would block repair. Repair therefore starts a collection without rows, which only
+//! raises the watermark on all replicas.
 //!
 //! Two more rules keep a removed row from returning:
 //!
@@ -77,8 +78,8 @@ struct CollectionRound {
     /// Whether the collection only aligns the watermarks.
     began_empty: bool,
     logged: BTreeMap<Origin, Seq>,
-    /// Each replica's start number when the collection began. The response of a replica that has restarted since no
-    /// longer counts, because it may have lost its disk.
+    /// Each replica's start number when the collection began. A restart increases that number. If a replica has restarted since then,
+    /// its response no longer counts, because it may have lost its disk.
     starts: Vec<u64>,
     again_at: Duration,
     until: Duration,
@@ -253,7 +254,8 @@ impl Replica {
         prefixes.map(|it| (it.origin, it.seq)).collect()
     }
 
-    /// The known end of each log of a shard. Local logs include uncommitted entries. Other logs do not, because those entries may be void.
+    /// The known end of each log of a shard. Local logs include uncommitted entries. Other logs do not, because those
+    /// entries may never be committed.
     pub(crate) fn logged_in(&self, shard: ShardId) -> Vec<(Origin, Seq)> {
         let held = self.shards.get(&shard).into_iter();
         let logs = held.flat_map(|held| &held.logs);
@@ -336,9 +338,9 @@ impl Replica {
         }
     }
 
-    /// Proposes the rows again for which a voter has accepted a higher ballot than the leader sent in its request. If
-    /// the leader has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could
-    /// answer each other's proposals with new proposals, and never agree.
+    /// Starts a new proposal for each row for which a voter has a higher ballot than the leader sent in its request. If the leader
+    /// has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could answer each other's proposals
+    /// with new proposals, and never agree.
     fn propose_again(&mut self, turn: &mut Turn<'_>, asked: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |asked: &Tombstone| {
@@ -399,7 +401,7 @@ impl Replica {
             }
         }
         if !self.has_all(&round.ask) {
-            // Only this replica still lacks log entries.
+            // All other replicas have responded, but this replica still lacks log entries. Keep the round, so that the timer retries it.
             self.maintenance.collection.round = Some(round);
             return;
         }
@@ -414,7 +416,7 @@ impl Replica {
         for node in self.others_of(shard) {
             self.send(turn, node, Message::Collect(round.ask.clone()));
         }
-        // There may be more tombstones.
+        // There may be more tombstones, so resume the search soon.
         let soon = Duration::from_millis(COLLECT_STEP_MS);
         self.schedule_collection(turn.now.monotonic + soon);
     }
@@ -440,7 +442,7 @@ impl Replica {
             return;
         }
         if !self.has_all(&ask) || !self.excludes_same_replicas(&ask) {
-            // The leader repeats the request.
+            // Do not respond yet. The leader repeats the request, and this replica may have caught up by then.
             return;
         }
         if ask.step == Step::Forget {
@@ -473,8 +475,8 @@ impl Replica {
     /// Whether a collection began too long ago to drop votes or retire rows here. A peer may have copied the votes or
     /// rows since, and would keep them permanently.
     ///
-    /// - If the shard's epoch is newer than the collection, a peer that lost its data may have recovered the votes. The
-    ///   leader would still count the response that the peer gave before the loss.
+    /// - The shard's epoch changes when a replica recovers lost votes. If the epoch is newer than the collection, a peer that lost its data
+    ///   may have recovered the votes. The leader would still count the response that the peer gave before the loss.
     /// - If the `retired` watermark has reached the collection's start time, a peer may have copied the rows with that
     ///   watermark. The peer takes it as proof that no collection up to that time will change the rows.
     fn is_overtaken(&self, ask: &Collect) -> bool {
@@ -484,7 +486,7 @@ impl Replica {
                 && !self.rules.broken(Mutant::RetiredOutOfOrder))
     }
 
-    /// Whether the collection excludes exactly the replicas whose stores this replica considers outdated.
+    /// Whether the collection excludes exactly the replicas that this replica considers evicted or force-removed.
     fn excludes_same_replicas(&self, ask: &Collect) -> bool {
         ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
     }
@@ -500,7 +502,8 @@ impl Replica {
         held.is_some_and(has) || self.rules.broken(Mutant::RetiredTooEarly)
     }
 
-    /// The finding for each row, with the ballot that its slot has promised. `None` if a record is damaged.
+    /// The result of comparing each tombstone with the local row, and the ballot that the row's slot has promised. `None` if
+    /// a record is damaged.
     fn inspect_all(
         &mut self,
         turn: &mut Turn<'_>,
@@ -533,19 +536,22 @@ impl Replica {
         let slot = self.load_slot(turn, &tombstone.row)?;
         let moment = self.clock.moment(turn.now);
         let other = |it: &Record| it.state.is_found(moment) || it.state.digest() != tombstone.state;
-        // The log entry with the deletion may be in flight, or may have been lost together with the row. The row is then proposed again.
+        // `unlogged` means that the slot has accepted a value whose log entry this replica has not applied. That entry may be in flight, or
+        // may have been lost together with the row. The leader then proposes the row again.
         let chosen = record.as_ref().map_or(Ballot::ZERO, |it| it.chosen);
         let unlogged =
             slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
-        // The outcomes of recent requests must be retained.
+        // Dropping the slot would discard the recorded outcomes of requests, so keep a slot that has recent ones.
         let remembered = turn.now.oldest_kept(self.retention.deleted);
         let young = slot
             .value
             .as_ref()
             .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
-        // A proposer whose ballot was promised after the agree phase may continue with the deleted value.
+        // A proposer whose ballot was promised after the agree phase may still propose the deleted value, so such a row must
+        // not be retired.
         let late = ask.step > Step::Agree && slot.promised > ask.promised;
-        // A conditional write that failed on an absent row leaves an accepted value that has no state.
+        // A slot counts as empty even if it has an accepted value without a state, which a failed conditional write to an
+        // absent row leaves behind.
         let is_empty = slot.value.as_ref().is_none_or(|it| it.state.is_none());
         let gone = record.as_ref().is_none_or(|it| it.retired) && is_empty && !young;
         let is_read_only =

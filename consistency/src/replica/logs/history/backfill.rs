@@ -5,6 +5,8 @@
 //! other record to resume after a restart.
 //!
 //! A copied entry keeps the segment that it had at the sender, so it expires at about the same time as it would have there.
+//!
+//! A *run* is a list of consecutive entries of one log. A *segment* is a part of the history that expires as a whole (`history.rs`).
 
 use std::ops::ControlFlow;
 
@@ -47,7 +49,7 @@ impl Replica {
         };
         let mut room = self.history_page_bytes();
         let (mut runs, mut damage) = (Vec::new(), None);
-        // An entry that is not applied may be void.
+        // Send only applied entries. An entry that is not applied may never be committed, and its position may be reused.
         let is_applied = |it: &&Prefix| it.seq <= held.applied(it.origin);
         for mut next in request.logs.iter().filter(is_applied).copied() {
             while room > 0

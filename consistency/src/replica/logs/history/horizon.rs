@@ -119,7 +119,8 @@ impl Replica {
         let horizons = &mut self.logs.history.horizons;
         horizons.current.cluster = cluster;
         if is_lost && let Some(empty_at) = horizons.empty_at.take() {
-            // The cluster is older than this store, by an unknown time.
+            // This empty store replaces a lost one, so the cluster is older than the store by an unknown time. Its startup time is
+            // therefore not a valid cluster horizon.
             horizons.current.cluster = Hlc::ZERO;
             for (shard, held) in &self.shards {
                 if held.logs.is_empty() && held.holders().nodes().all(|it| it == me) {

@@ -3,6 +3,9 @@
 //! The contents of a damaged row are unknown, but the log positions that had been applied to it are known. The peer
 //! sends its row together with its own log positions, and this node reapplies the later entries from its local logs.
 //! The result includes every write that the row had, regardless of which peer answers.
+//!
+//! A tombstone is *retired* when the replicas have agreed to remove it, and any incoming write then wins over it. A shard's `retired`
+//! watermark is the time up to which a replica has retired tombstones (`tombstones.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +62,7 @@ impl Replica {
             return;
         }
         self.maintenance.repairs.damaged.request_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
-        // No peer would respond for a row of a shard that this node has released.
+        // Drop the rows of shards that this node no longer holds, because no peer would respond for them.
         let stays = self.rules.broken(Mutant::DamageOutlivesShard);
         let damaged = &mut self.maintenance.repairs.damaged.rows;
         damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
@@ -142,10 +145,10 @@ impl Replica {
             }
             let held = self.shards.get(&row.shard());
             if held.is_none_or(|held| retired < held.watermarks.gone) {
-                // The copy may contain data that this replica has garbage-collected.
+                // The copy may contain data that this replica has garbage-collected, so wait for another copy.
                 continue;
             }
-            // An intact record may still be in memory.
+            // Prefer the local record if it is readable after all, for example because an intact copy is still in memory.
             let whole = match self.record(turn, &row) {
                 Ok(mine) => Some(mine),
                 Err(_) => self.rebuilt(turn, &row, &record, &ends, retired),
@@ -193,7 +196,8 @@ impl Replica {
             record.retired |= their_retired < retired
                 && record.ends().is_some_and(is_old)
                 && !self.rules.broken(Mutant::HealedUnretired);
-            // The row counts as retired here only if no older write can arrive.
+            // Keep the row retired only if its last change is not after the local `retired` watermark. Otherwise an older write could still
+            // arrive here, and would win over the tombstone.
             record.retired &= record.touched.newest() <= retired;
         }
         if self.rules.broken(Mutant::HealedWithoutRest) {
@@ -211,7 +215,8 @@ impl Replica {
                 let entry: Entry = turn.load(Family::Log, &name).ok()??;
                 for change in entry.changes.iter().filter(|change| change.row == *row) {
                     if entry.hlc <= retired {
-                        // The logs do not show whether the row was retired after this entry.
+                        // Tombstone collection may have retired the row after this entry. The logs do not record that, so replaying them
+                        // could give a wrong row.
                         return None;
                     }
                     record = Some(Record::apply(record, region, &entry, change, self.rules).0);

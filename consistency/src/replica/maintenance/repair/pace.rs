@@ -20,8 +20,8 @@ const SWEEP_TARGET: Duration = Duration::from_secs(24 * 60 * 60);
 const SLOWEST: Duration = Duration::from_millis(REPAIR_STEP_MS);
 const FASTEST: Duration = Duration::from_millis(REPAIR_STEP_URGENT_MS);
 
-/// A step that runs late has waited for the disk or for other work. The next pause is this many times as long as that
-/// delay, up to [`SLOWEST`], so that a faster pace uses at most a quarter of the time.
+/// A step that runs late has waited for the disk or for other work. The next pause is this many times as long as that delay, up to
+/// [`SLOWEST`]. When repair runs faster than the slowest pace, it therefore uses at most a quarter of the node's time.
 const PAUSE_PER_DELAY: u32 = 3;
 
 /// The state that determines the pause between two steps.
@@ -49,7 +49,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Records that a pass has spent this many steps in a shard.
+    /// Records that a scan has spent this many steps in a shard.
     pub(super) fn measure(&mut self, shard: ShardId, steps: u64) {
         let most = self.steps_per_shard.entry(shard.keyspace).or_default();
         *most = steps.max(*most);

@@ -1,4 +1,4 @@
-//! Scans the rows of a comparison's shards in small batches, so that other work does not wait for long.
+//! Scans the rows of a repair comparison's shards in small batches, so that other work does not wait for long. One such scan is a *pass*.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -27,7 +27,8 @@ pub(super) struct ComparisonId {
     pub(super) secret: Secret,
 }
 
-/// A row in a repair message: its key, the sender's `retired` watermark when it read the row, and the stored record.
+/// A row in a repair message: its key, the time up to which the sender had retired the shard's tombstones when it read the
+/// row, and the stored record.
 pub(super) type SentRow = (Row, (Hlc, Bytes));
 
 /// The hash by which a row is requested.

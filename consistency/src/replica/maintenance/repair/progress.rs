@@ -1,4 +1,5 @@
-//! The progress and results of comparisons, as reported to operators.
+//! The progress and results of repair, as reported to operators. In a *full sweep*, a node compares the rows of all its
+//! shards with its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

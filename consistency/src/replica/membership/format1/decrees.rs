@@ -1,5 +1,8 @@
 //! Decides the next roster with Paxos among the replicas of one region. A *decree* is a message of this protocol.
 //!
+//! A *roster* lists the replicas that may write, and the ends of the logs that are closed. A replica's *term* is the period in which it may
+//! write. To *close* a replica is to end its term and its logs. A *neighbour* is another replica in the same region.
+//!
 //! A replica proposes to close a neighbour that it suspects to be dead. Other replicas promise only if they cannot hear
 //! that neighbour either, so one bad link does not close a replica. Suspicion affects only liveness. Safety rests on
 //! two rules:
@@ -111,11 +114,12 @@ impl Replica {
         if self.may_configure() {
             return Some(RosterChange::Last);
         }
-        // After a failed proposal, this node's own acceptor may still reject this node's entries.
+        // A new term is needed if the roster has closed this node, or if this node's own acceptor still rejects its entries
+        // after a failed proposal.
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
-            // Before peers confirm the store, a new term would put the uncommitted entries into a new log.
+            // Wait until peers have confirmed the store. Before that, a new term would put the uncommitted entries into a new log.
             let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
                 && now < self.membership.held_back.until
                 && !self.rules.broken(Mutant::LetInInDoubt);
@@ -151,8 +155,8 @@ impl Replica {
             asked: false,
             accepted: BTreeSet::new(),
         });
-        // The proposer promises last. Then no replica rejects the suspected node's entries while the other replicas can still hear that
-        // node.
+        // The proposer promises last, because a promise makes a replica reject the suspected node's entries. No replica then rejects those
+        // entries while the other replicas can still hear that node.
         for node in set.nodes.iter().filter(|node| **node != me) {
             self.send_roster_prepare(turn, set, *node);
         }
@@ -319,7 +323,8 @@ impl Replica {
         }
     }
 
-    /// Merges the promises, accepted roster and fences of another replica in this region into the local acceptor.
+    /// Merges the promises, accepted roster and fences of another replica in this region into the local acceptor. A *fence* is a promise to
+    /// reject the entries of a node's term.
     pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, set: ReplicaSet, other: &Acceptor) {
         if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
             let before = kept.acceptor.clone();
@@ -421,7 +426,7 @@ impl Replica {
                 (proposal, _) => *proposal = None,
             }
         }
-        // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
+        // Store the peers' store sequences (their counts of writes), so that this node notices if a peer loses the data with its promise.
         self.store_all_seen(turn);
         self.send_roster_accept(turn, set);
     }
@@ -457,7 +462,8 @@ impl Replica {
         }
         let mut opening = known.opening(me, ends);
         if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
-            // Rosters survive an eviction, but entries that only this region had do not. Sessions would wait for them forever.
+            // Rosters survive an eviction, but entries that only this region had do not. Sessions would wait for those entries forever, so
+            // shorten the log ends to the positions that this node has.
             opening = opening.shortened(me, |shard, origin| self.held_to(shard, origin));
         }
         Some(opening)
@@ -540,8 +546,8 @@ impl Replica {
         }
         kept.accepted_at = accepted_at;
         self.store_acceptor(turn, &set);
-        // This node's earlier reports of its log positions did not mention this roster. Skip a push number, so that peers do not combine
-        // those reports with later pushes.
+        // This node's earlier reports of its log positions did not mention this roster. Skip a number in the sequence of pushes, so that
+        // peers see a gap and do not combine those reports with later pushes.
         for peer in self.peers.values_mut() {
             peer.skip_push();
         }
@@ -629,7 +635,8 @@ impl Replica {
                 first,
                 mut entries,
             } = tail;
-            // Store nothing beyond the end. The writer may continue the log, and counts the replicas that have those entries.
+            // Store nothing beyond the end that the roster proposes. The writer may continue the log, and would count this replica toward
+            // committing the later entries.
             let wanted = (self.wanted_end(shard, origin) + 1).saturating_sub(first);
             entries.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
             if self.has_ended(shard, origin, term) || entries.is_empty() {

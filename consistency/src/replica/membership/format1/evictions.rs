@@ -1,6 +1,9 @@
 //! Evictions in a cluster without a configuration. Nodes report them in heartbeats until a configuration version
 //! includes them.
 //!
+//! A node is *evicted* if an operator has evicted its region, and its store dates from before that eviction. An eviction is *undecided*
+//! until a configuration version includes it.
+//!
 //! Operators on different sides of a network partition can evict so many regions that no quorum remains. Each node then
 //! keeps the evictions that it learned first, until a quorum or the configuration contradicts them.
 
@@ -61,7 +64,8 @@ impl Replica {
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
-        // Skip reports with `merged` set. They describe the sender or its settled nodes (`rejoin/stores/settled.rs`).
+        // Skip the reports that have `merged` set, because that flag gives them another meaning: the sender has merged its own late writes,
+        // or all replicas have an evicted node's entries (`rejoin/stores/settled.rs`).
         for it in heartbeat.renewed.iter().filter(|it| !it.merged) {
             self.raise_renewed(turn, it.node, it.at);
         }
@@ -74,8 +78,8 @@ impl Replica {
         let mut ordered = evictions.to_vec();
         ordered.sort_by_key(|it| Some(it.region) != region);
         for eviction in ordered {
-            // A rolled-back store may report an eviction that has since been withdrawn because it conflicted with another one. A node that
-            // has lost its data accepts reports from every peer.
+            // Normally only the reports of a voting peer count, because a rolled-back store may report an eviction that has since been
+            // withdrawn in favor of a conflicting one. A node that has lost its data accepts reports from every peer.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
             if counts && self.may_adopt_eviction(turn, from, eviction, evictions) {

@@ -55,7 +55,7 @@ impl Replica {
         let asked = asked.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
         match asked.map(|(round, _)| page_of(told, round)) {
             Some(Ok(page)) => self.on_page(turn, from, page),
-            // The request will be repeated.
+            // The page cannot be decoded. Drop it, because the request will be repeated.
             Some(Err(_)) => turn.note(Note::DamageMet),
             None => {}
         }
@@ -119,8 +119,8 @@ fn handover_of(page: Page, after: Bytes) -> Handover {
         Some((key, Accepted { ballot, value }.to_record()))
     };
     let mut slots: Vec<_> = page.votes.into_iter().filter_map(slot).collect();
-    // The requester continues after the last slot that it receives. If the page ends with a promise, add an empty slot to mark the
-    // position.
+    // The requester continues after the last slot key that it receives. If the page ends at the key of a promise, which is not sent, add
+    // that key with a zero ballot to mark the position.
     let is_promise = |next: &Bytes| slots.last().is_none_or(|(key, _)| key != next);
     if let Some(next) = page.next.filter(is_promise) {
         slots.push((next, Ballot::ZERO.to_record()));

@@ -1,9 +1,10 @@
-//! Stores, distributes and applies rosters, which determine where a closed replica's logs end and when it starts a new
-//! term.
+//! Stores, distributes and applies rosters. A *roster* lists a region's replicas that may write, and the ends of the logs
+//! that are closed. A replica's *term* is the period in which it may write, and a replica without a term is *closed*. A
+//! *neighbour* is another replica in the same region.
 //!
-//! The replicas that hold the same shards in one region share one roster. Every holder of those shards, in any region,
-//! learns the roster from heartbeats, stores it durably, and excludes closed replicas from the region's closed
-//! timestamp. A region with one replica of a shard has no roster until that replica loses its data.
+//! The replicas that hold the same shards in one region share one roster. Every holder of those shards, in any region, learns the roster
+//! from heartbeats, stores it durably, and excludes closed replicas from the region's *closed timestamp*, the time up to which it has all
+//! of the region's writes. A region with one replica of a shard has no roster until that replica loses its data.
 //!
 //! Once all nodes can read format 2, each replica set decides a last roster that ends all its logs. Later writes use
 //! seals.
@@ -108,7 +109,7 @@ impl Replica {
         }
         for (set, kept) in &mut self.membership.rosters.kept {
             let key = layout::fence_of(set);
-            // The key of a smaller set can be a prefix of the key of a larger set.
+            // The read matches by prefix, and the key of a smaller set can be a prefix of the key of a larger set, so compare whole keys.
             read_named::<Acceptor>(reader, &key, |name, acceptor| {
                 if name == &key[..] {
                     kept.acceptor = acceptor;
@@ -332,7 +333,8 @@ impl Replica {
             return;
         }
         let shards = self.shards_of(&set);
-        // A region's lost writes also matter to nodes that share no shard with it, because sessions move between regions.
+        // Ignore a roster of shards that this node does not hold, unless it records lost writes. Those matter to every node, because
+        // sessions move between regions.
         if shards.is_empty() && roster.gaps().is_empty() {
             return;
         }
@@ -494,7 +496,7 @@ impl Replica {
         for shard in shards {
             rest.extend(self.take_all_rest(turn, *shard));
         }
-        // The neighbours reject these entries until they know the roster.
+        // Send the roster in a heartbeat first, because the neighbours reject the re-appended entries until they know it.
         let near = self
             .peers
             .iter()
