@@ -126,7 +126,7 @@ pub struct ScannedRow {
 /// How a strong operation was decided. If a request has several parts, its receipt reports the path that comes last in this enum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Path {
-    /// A read whose newest ballot was proven chosen: one round trip.
+    /// A read whose first responses proved that the newest value was chosen: one round trip.
     Proven,
     /// A read that had to send a value to the acceptors again, to make sure that it was chosen.
     Helped,
@@ -189,8 +189,8 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Adds the receipt of another part of the same request, keeping the weaker guarantee. The round trips are left to
-    /// the caller, because they depend on whether the parts ran concurrently.
+    /// Adds the receipt of another part of the same request, keeping the weaker guarantee. The caller must combine `wan_round_trips`
+    /// itself, because the total depends on whether the parts ran concurrently.
     pub fn join(&mut self, part: &Receipt) {
         fn add<T: Copy + Ord>(all: &mut Vec<T>, more: &[T]) {
             all.extend_from_slice(more);

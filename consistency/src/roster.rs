@@ -39,7 +39,7 @@ impl ReplicaSet {
     }
 }
 
-/// The last entries of logs that have ended.
+/// The sequence number of the last entry of each log that has ended.
 pub type Ends = BTreeMap<(ShardId, Origin), Seq>;
 
 /// Whether a replica may write.
@@ -51,8 +51,8 @@ pub enum Member {
     Closed,
 }
 
-/// A flag in the encoded version of a roster in stored format 2. If it is set, the record also lists logs that
-/// continued past their recorded ends. Decoding drops the ends of the logs that are still open.
+/// A flag in the encoded version number of a roster that was written in stored format 2. If it is set, the record also lists logs that were
+/// continued past their recorded ends. Decoding drops the recorded end of each such log that is still open.
 const HAS_CONTINUED: u64 = 1 << 63;
 
 /// One version of a roster.
@@ -130,8 +130,8 @@ impl Roster {
         }
     }
 
-    /// Whether this replica can be closed while a majority stays open. Any majority could readmit a closed replica. The
-    /// closed timestamp counts only open replicas, so every majority must contain an open replica.
+    /// Whether a majority of the replicas stays open if `node` is closed. That is required because any majority can readmit a closed
+    /// replica, while closed timestamps count only open replicas. Every majority must therefore contain an open replica.
     pub fn may_close(&self, node: NodeId) -> bool {
         let open = self.members.values().filter(|m| **m != Member::Closed);
         self.term(node).is_some() && open.count() > majority(self.members.len())
@@ -147,7 +147,8 @@ impl Roster {
     #[must_use]
     pub fn last(&self, ends: &Ends) -> Roster {
         let close = |roster: Roster, node: &NodeId| {
-            // A closed replica's entries are void if no roster lists their log.
+            // Record ends only for replicas that are still open. The logs of a closed replica have already ended, and a log that no roster
+            // lists counts as empty.
             let is_open = self.term(*node).is_some();
             let own = ends
                 .iter()
@@ -194,7 +195,7 @@ impl Roster {
         next.version += 1;
         next.members.insert(node, member);
         for (log, end) in ends {
-            // An end never grows.
+            // Keep an end that is already recorded, because a later roster must never extend a log.
             next.ends.entry(log).or_insert(end);
         }
         next

@@ -1,5 +1,9 @@
 //! The state that a replica keeps for one peer: its reachability, its round-trip time, and its closed timestamp, the
 //! time up to which this replica has all of the peer's writes.
+//!
+//! A *run* is the lifetime of one process of a node, and is identified by a start number. A peer acknowledges a
+//! heartbeat by *echoing* its number. A *push* sends new log entries unasked, and a *pull* requests missing ones. A
+//! *roster* records which replicas of a region may write in stored format 1 (`roster.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -50,8 +54,8 @@ pub(crate) struct LaggingShard {
 struct StatementProgress {
     /// The peer has received the positions of all shards before this cursor.
     upto: StatementCursor,
-    /// The first unconfirmed partial heartbeat, and the cursor at which its list ended. An echo of that heartbeat or of
-    /// a later partial heartbeat confirms the cursor.
+    /// The number of the first partial heartbeat that the peer has not echoed, and the cursor at which its list ended. An echo of that
+    /// heartbeat or of a later partial heartbeat confirms the cursor.
     part: Option<(u64, StatementCursor)>,
     /// The newest partial heartbeat, which listed only some of the changed logs.
     newest_part: u64,
@@ -68,7 +72,8 @@ impl Default for StatementProgress {
 }
 
 impl StatementProgress {
-    /// Assumes that the peer knows nothing. Keeps `newest_part`, because an echo in flight may belong to a partial heartbeat.
+    /// Resets the progress, so that all log positions are sent again. Keeps `newest_part`, because an echo in flight may belong to a
+    /// partial heartbeat, and must not be taken for the echo of a complete one.
     fn forget(&mut self) {
         *self = StatementProgress {
             newest_part: self.newest_part,
@@ -78,8 +83,8 @@ impl StatementProgress {
 
     fn sent_part(&mut self, ping: u64, next: StatementCursor) {
         self.newest_part = ping;
-        // Until the peer echoes a partial heartbeat, all partial heartbeats begin at the same cursor. Each reaches at
-        // least as far as the first.
+        // Record only the first unconfirmed partial heartbeat. Until the peer echoes one, they all begin at the same cursor, and each
+        // reaches at least as far as the first.
         self.part.get_or_insert((ping, next));
     }
 
@@ -151,7 +156,8 @@ pub(crate) struct Peer {
     pub(crate) remembers: bool,
     /// Whether the peer has merged its late writes from its region's last eviction.
     pub(crate) merged: bool,
-    /// The evicted nodes that the peer's last heartbeat reported as settled (`membership/rejoin/stores/settled.rs`).
+    /// The evicted nodes whose entries have reached all replicas, according to the peer's last heartbeat
+    /// (`membership/rejoin/stores/settled.rs`).
     pub(crate) settled: Vec<Renewed>,
     /// The newest rebalancing stage that the peer reports as completed.
     pub(crate) stage_done: u64,
@@ -176,7 +182,7 @@ pub(crate) struct Peer {
     pub(crate) busy_until: Duration,
     /// The number of pushes to the peer since the heartbeat `pinged`, including those that could not be sent.
     pub(crate) pushed: u64,
-    /// Whether the peer's newest heartbeat was complete. If it was not, pushes cannot advance the closed timestamp.
+    /// Whether the peer's newest heartbeat listed all of its changed logs. If it did not, pushes cannot advance the closed timestamp.
     whole: bool,
     /// The number of consecutive pushes received since the peer's newest heartbeat.
     followed: u64,
@@ -184,9 +190,9 @@ pub(crate) struct Peer {
     early: BTreeMap<u64, Hlc>,
     pub(crate) known: PeerClosedTimestamp,
     pub(crate) behind: BTreeMap<ShardId, LaggingShard>,
-    /// The number of consecutive delegations through this peer that have timed out.
+    /// The number of consecutive strong writes that were delegated through this peer and timed out (`strong/delegation.rs`).
     pub(crate) missed: u8,
-    /// The time until which no batch is delegated to the peer.
+    /// The time until which no strong write is delegated through the peer.
     pub(crate) avoided_until: Duration,
     /// When one of the two nodes last rejected the other's clock.
     pub(crate) clock_disputed_at: Option<Duration>,
@@ -200,7 +206,7 @@ pub(crate) struct Peer {
     pulled: u64,
     /// Shards in which the peer is ahead and that are not being pulled yet, each with the number of missing entries.
     lags: BTreeMap<ShardId, Seq>,
-    /// The last shard whose version vector was sent to the peer in an exchange.
+    /// The last shard whose version vector was sent to the peer in an anti-entropy exchange.
     pub(crate) shown: Option<ShardId>,
     /// The numbers of the newest requests that the peer has forwarded in its current run.
     served: BTreeSet<u64>,
@@ -713,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn echo_of_an_evicted_heartbeat_measures_no_round_trip() {
+    fn echo_of_a_heartbeat_that_is_no_longer_remembered_measures_no_round_trip() {
         let mut peer = Peer::new(RegionId(0), Vec::new());
         let sent_at = Duration::from_millis;
         for ping in 1..=PINGS_KEPT as u64 + 1 {

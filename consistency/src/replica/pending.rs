@@ -27,7 +27,8 @@ pub(crate) enum Requester {
     Client(OpId),
     /// A peer that forwarded the request, and the peer's number for the request.
     Peer(NodeId, u64),
-    /// There is no recipient. The replica is recovering an unsettled row.
+    /// There is no recipient. The replica itself started the request, to complete a strong write whose value is accepted but not known to
+    /// be chosen.
     Recovery,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Job {
     pub(crate) forward_at: Option<Duration>,
     /// The rebalancing stage in the request's session token.
     pub(crate) token_stage: u64,
-    /// The loss mark in the request's session token.
+    /// The end of the newest data loss against which the request's session token was checked (`sessions/losses.rs`).
     pub(crate) loss_mark: Option<Hlc>,
     /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
@@ -138,11 +139,12 @@ impl Replica {
                 self.set_token_stage(&job, &mut result);
                 let local_read = job.request.command.is_read()
                     && job.request.level != crate::request::Level::Strong;
-                // A local read waits for the sync only if it saw this step's own writes, which can happen when a waiting session
-                // resumes. An error does not wait if the request never began, because it reveals nothing that a crash could lose.
+                // Decide whether the reply must wait for the disk sync. A local read waits only if it saw this step's own writes, which can
+                // happen when a waiting session resumes. An error does not wait if the request never began, because it reveals nothing that
+                // a crash could lose.
                 let waits = match &result {
                     Ok(reply) => {
-                        // A strong read that only had to query the acceptors need not wait either. Their responses were
+                        // A strong read that only had to query the acceptors is treated like a local read, because their responses were
                         // durable before they were sent.
                         let is_proven = job.entry.is_none()
                             && reply.receipt.path == Some(crate::request::Path::Proven);

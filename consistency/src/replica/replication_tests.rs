@@ -74,7 +74,7 @@ struct Fixture {
     pings: u64,
     /// The bytes of keys and values that were written to each family.
     written: BTreeMap<Family, usize>,
-    /// Whether each step is a batch of its own.
+    /// Whether `feed` sends `Event::EndBatch` after each event.
     ends_batches: bool,
 }
 
@@ -425,10 +425,10 @@ fn ahead(rows: &[Row], node: u16) -> Message {
     Message::ExchangeReply { vectors }
 }
 
-// --- exchange
+// --- anti-entropy
 
 #[test]
-fn repeated_exchanges_cover_every_shard() {
+fn repeated_anti_entropy_exchanges_cover_every_shard() {
     let mut bench = Fixture::new(1, 1, 1500);
     let written = rows(1500, 1200);
     for row in &written {
@@ -507,13 +507,14 @@ fn pull_reply_extends_the_timeout_of_later_pulls_only() {
     let second = row(1).unwrap();
     bench.receive(1, entries(second, vec![run(second, 1, 1, 1)], false));
     bench.wait(900);
-    // The third reply is still in flight. The first reply was overtaken, so it counts as lost.
+    // The third pull's timeout restarted, so it still counts as in flight. The first pull's reply was overtaken by the second, so it counts
+    // as lost, and only that shard is pulled from node 2.
     bench.receive(2, ahead(&rows, 1));
     assert_eq!(bench.pulls_to(2), [asked[0]]);
 }
 
 #[test]
-fn pull_continues_only_after_progress() {
+fn pull_is_repeated_only_if_the_last_reply_brought_new_entries() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     bench.receive(1, ahead(std::slice::from_ref(&row), 1));
@@ -569,7 +570,7 @@ fn pull_reply_does_not_apply_uncommitted_entries_that_follow_it() {
 // --- the local log
 
 #[test]
-fn forwarded_closed_timestamp_is_adopted_only_after_its_entries_arrive() {
+fn closed_timestamp_reported_by_another_replica_is_adopted_only_after_its_entries_arrive() {
     let mut bench = Fixture::new(1, 1, 1);
     let row = row(1, 0);
     let hlc = Hlc::from_ms(WALL_MS - 1000);
@@ -888,7 +889,8 @@ fn a_session_read_is_forwarded_to_a_node_that_holds_its_shard() {
         .find(|row| {
             let shard = row.shard();
             let replicas = bench.replica.topology.replicas(shard);
-            // The shard's replica in region 1 must not be that region's first node, which would win a tie anyway.
+            // Pick a shard whose replica in region 1 is not that region's first node. The test could otherwise pass by accident, because
+            // the first node wins ties.
             bench.replica.shards.contains_key(&shard) && replicas[&RegionId(1)][0] != NodeId(3)
         })
         .unwrap();

@@ -1,5 +1,9 @@
 //! Reads and merges the rows of the eventual view, and updates the bookkeeping when a log entry, a shard transfer or a
 //! repair changes a row.
+//!
+//! Tombstone collection first marks a tombstone as *retired* on all replicas, and then removes it
+//! (`maintenance/tombstones.rs`). A replica's `retired` watermark is the time up to which it has retired tombstones,
+//! and `gone` is the time up to which it has removed them.
 
 use crate::clock::Hlc;
 use crate::conflict::Conflict;
@@ -20,9 +24,9 @@ impl Replica {
         turn.decoded_row(row)
     }
 
-    /// Whether another replica's row may be a deleted row whose tombstone was collected. This is possible if the
-    /// sender's watermark `retired` is below the local one, and all writes to the row are below the local watermark
-    /// too. The check uses the `retired` watermark instead of `gone`, because a shard transfer reports only `retired`.
+    /// Whether another replica's row may be a stale copy of a row that was deleted here and whose tombstone was collected. This is possible
+    /// if the sender's watermark `retired` is below the local one, and all writes to the row are below the local watermark too. The check
+    /// uses the `retired` watermark instead of `gone`, because a shard transfer reports only `retired`.
     pub(crate) fn may_be_forgotten(&self, row: &Row, theirs: &Record, retired: Hlc) -> bool {
         let newest = theirs
             .touched
@@ -56,9 +60,9 @@ impl Replica {
     ) -> bool {
         let chosen = theirs.chosen;
         let joined = match before.clone() {
-            // A write after the watermark wins over a tombstone that is about to be removed.
+            // Keep the local row: it was written after the sender's watermark, so it wins over the sender's retired tombstone.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
-            // Any write after a retired tombstone has a later timestamp, and the sender's row does not. The sender
+            // Keep the local retired tombstone. A write after it would have a later timestamp, and the sender's row does not. The sender
             // therefore has either the same tombstone, not yet retired, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {

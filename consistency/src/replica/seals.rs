@@ -34,8 +34,9 @@ pub(crate) struct Seal {
     pub(crate) accepted: Ballot,
     /// The writer's *term*: the newest of the writer's own ballots that is known to be chosen.
     pub(crate) term: Ballot,
-    /// The rebalancing stage in which this node saw a ballot chosen. If the writer is a peer, this node *vouches* for the writer while the
-    /// field is set. It is then set only if a node other than the writer proposed the ballot, and is cleared by a promise to the writer.
+    /// The rebalancing stage in which this node learned that a seal was chosen. For a peer's logs, the field is set only if a node other
+    /// than that peer proposed the seal, and is cleared when this node promises the peer a new term. While it is set, this node *vouches*
+    /// for the peer (`sessions/vouching.rs`).
     pub(crate) chosen_in: Option<u64>,
 }
 

@@ -26,7 +26,7 @@ impl Replica {
         }
     }
 
-    /// Stores the progress of all peers. This must happen no later than the log entry that relies on their votes.
+    /// Stores the store sequences seen from all peers. This must be durable no later than any log entry that relies on their votes.
     pub(crate) fn store_all_seen(&mut self, turn: &mut Turn<'_>) {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {

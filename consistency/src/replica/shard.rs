@@ -1,5 +1,10 @@
 //! The in-memory state of one shard: its placement, log positions, uncommitted entries, waiting replies and watermarks.
 //! `logs.rs` explains the log positions.
+//!
+//! A *neighbour* is another replica of the shard in this region. A *slot* is an acceptor's stored state for one row. A
+//! *roster* records which replicas of a region may write, and where closed logs end (`roster.rs`). *Seals* replace
+//! rosters from stored format 2 on (`membership/seal.rs`). Tombstone collection first *retires* a tombstone on all
+//! replicas, and then removes it (`maintenance/tombstones.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::RangeInclusive;
@@ -40,7 +45,8 @@ pub(crate) struct LogState {
     pub(crate) dropped: Seq,
     /// The approximate size of the entries that are not truncated.
     pub(crate) bytes: u64,
-    /// The term of the newest entries, as the writer reported it. Only replicas in the writer's region know it.
+    /// The term, that is, the period between two seals of the writer, in which the newest entries were written. Only replicas in the
+    /// writer's region know it.
     pub(crate) term: Version,
 }
 
@@ -140,9 +146,10 @@ impl Uncommitted {
 /// The upper bounds that replace a shard's collected tombstones and slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Watermarks {
-    /// The bound for the slots that were dropped.
+    /// The upper bound of the ballots and request IDs in the slots that were dropped.
     pub(crate) slots: Watermark,
-    /// All writes up to this timestamp are applied here. An absent row whose last write is not newer than this was deleted.
+    /// Tombstones up to this timestamp are retired, and all writes up to it are applied here. If another replica has a row that is absent
+    /// here and is not newer than this, the row was deleted.
     pub(crate) retired: Hlc,
     /// Tombstones up to this timestamp have been removed. A replica that has not retired them could still send their rows.
     pub(crate) gone: Hlc,
@@ -186,7 +193,7 @@ pub(crate) struct Shard {
     pub(crate) relayed: BTreeMap<NodeId, Hlc>,
     /// The seal state for the writers in this region.
     pub(crate) seals: Seals,
-    /// Pairs of an unresponsive writer and a peer that vouches for it.
+    /// Pairs of an unresponsive writer and a peer that vouches that the writer has written nothing since its seal.
     pub(crate) vouched: BTreeSet<(NodeId, NodeId)>,
     /// The newest roster that is known to be chosen for each replica set. A set has no roster until one of its members
     /// is *closed*, which means that the member may no longer write.
@@ -339,7 +346,8 @@ impl Shard {
         version <= self.newest_roster(node) || self.roster_set(node).is_none()
     }
 
-    /// Whether a node's log may end before a position that the node has announced.
+    /// Whether a node's log may end before a position that the node has announced, because a roster or a seal may have removed uncommitted
+    /// entries.
     pub(crate) fn may_shorten(&self, node: NodeId) -> bool {
         let has_changed = |sets: &RegionSets| sets.iter().any(|it| it.generation > 0);
         self.roster_of(node).is_some() || self.placement.sets_near(node).is_some_and(has_changed)

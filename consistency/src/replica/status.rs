@@ -87,7 +87,8 @@ pub struct Status {
     pub obstacle: Option<Obstacle>,
     /// The number of rows with an accepted value that is not known to be chosen.
     pub unsettled: usize,
-    /// The number of logs that rosters have ended. Heartbeats carry all of them, and none is ever dropped.
+    /// The number of logs that were closed under the protocol of stored format 1 (`roster.rs`). Heartbeats list all of them, and the number
+    /// never decreases.
     pub ended_logs: usize,
     /// The newest configuration that is known to be chosen.
     pub configuration: Option<Arc<Configuration>>,

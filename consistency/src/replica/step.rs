@@ -40,7 +40,7 @@ pub(crate) struct Turn<'a> {
     /// The store, as earlier steps left it.
     pub(crate) reader: &'a dyn Reader,
     written: Writes,
-    /// A row that this step has decoded and is about to change. Any write to a row discards it.
+    /// A row that this step has decoded and is about to change. A write to any row clears this cache.
     kept_row: Option<(Row, Option<Record>)>,
     /// The logs whose positions this step has changed.
     moved: Vec<(ShardId, Origin)>,

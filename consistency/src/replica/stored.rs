@@ -45,9 +45,9 @@ pub(crate) fn read_named<T: Encode>(
     failed.map_or(Ok(()), Err)
 }
 
-/// Reads about `room` bytes of a shard's records after the key `after`, and at least one record. Also returns whether more
-/// records follow. The keys of `family` must begin with a row. If `whole` is set, the records of a partition key stay in one
-/// page, unless they exceed `room`.
+/// Reads about `room` bytes of a shard's records after the key `after`, and at least one record. Also returns whether more records follow.
+/// The keys of `family` must begin with a row's storage key. If `whole` is set, the records of a partition key stay in one page, unless
+/// they exceed `room`.
 pub(crate) fn read_page(
     turn: &Turn<'_>,
     family: Family,
@@ -98,7 +98,7 @@ pub(crate) fn range_after(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes
     Some((from.into(), Bytes::copy_from_slice(&shard.end()?)))
 }
 
-/// Reads stored entries until the budget is used up. The budget always allows one entry.
+/// Reads the consecutive log entries in `seqs` until their bytes have used up `budget`. The first entry is read whatever its size.
 pub(crate) fn read_run(
     turn: &Turn<'_>,
     shard: ShardId,
@@ -149,7 +149,7 @@ pub(crate) fn delete_after(
         })
     });
     let last = keys.last().filter(|_| keys.len() == *room).cloned();
-    // A scan that finds nothing also takes time.
+    // Count an empty scan as one record, because it also takes time.
     *room = room.saturating_sub(keys.len().max(1));
     for key in keys {
         turn.delete(family, key);

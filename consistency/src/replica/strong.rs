@@ -130,7 +130,7 @@ impl StrongState {
         self.unsettled.chosen(row, chosen);
     }
 
-    /// Drops the unsettled rows of a shard whose votes have been deleted from the store.
+    /// Cancels the recovery of a shard's accepted values, because the shard's votes have been deleted from the store.
     pub(super) fn forget_accepted(&mut self, shard: ShardId) {
         self.unsettled.forget(shard);
     }

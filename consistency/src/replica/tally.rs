@@ -52,7 +52,7 @@ pub(crate) struct Tally {
     applied: Seq,
     /// The shards that have logs of this node, in the order in which heartbeats list them.
     stated: BTreeSet<StatementCursor>,
-    /// The shards that truncation must visit, because their logs have entries or their rows are being copied.
+    /// The shards that log truncation must visit, because their logs have entries or their rows are being copied.
     held: BTreeSet<ShardId>,
     /// One representative shard for each distinct placement. Many shards have the same placement.
     examples: Vec<ShardId>,
@@ -123,7 +123,7 @@ impl Replica {
         let written = |(_, held): &(&ShardId, &Shard)| !held.logs.is_empty() || held.copy.is_some();
         let written: Vec<ShardId> = self.shards.iter().filter(written).map(|it| *it.0).collect();
         for shard in &written {
-            // Any of these shards may have tombstones. Only a scan of its rows can tell.
+            // Schedule the shard for tombstone collection. It may have tombstones, and only a scan of its rows can tell.
             self.note_deleted(*shard, Hlc::ZERO);
             self.tally.moved.insert(*shard);
         }
@@ -218,7 +218,8 @@ impl Replica {
         }
     }
 
-    /// The voter sets of all distinct placements. If two sets vote jointly during rebalancing, returns the set that has all the data.
+    /// The voter sets of all distinct placements. If the old and the new replicas of a shard vote jointly during rebalancing, returns only
+    /// the set that serves the shard and has all its data.
     pub(crate) fn all_voters(&self) -> impl Iterator<Item = &Voters> {
         let shards = self.tally.examples.iter();
         shards.filter_map(|shard| Some(self.shards.get(shard)?.placement.servers()))
@@ -285,13 +286,15 @@ impl Replica {
     }
 }
 
-/// Whether heartbeats must list a shard, because this node has logs in it or vouches for one of its writers.
+/// Whether heartbeats must list a shard, because this node has logs in it or vouches for one of its unresponsive writers
+/// (`sessions/vouching.rs`).
 fn is_stated(held: &Shard, me: NodeId) -> bool {
     held.logs_of(me).next().is_some() || held.seals.vouched_by(me).next().is_some()
 }
 
-/// The heartbeat items with which this node vouches for a shard's unresponsive writers. The receiver discards earlier vouching only
-/// in the shards that a heartbeat lists. An incremental heartbeat must therefore list the shard even if this node has no log in it.
+/// The heartbeat items with which this node vouches for a shard's unresponsive writers (`sessions/vouching.rs`). The receiver discards
+/// earlier vouching only in the shards that a heartbeat lists. If the heartbeat lists only changes (`is_change`) and this node has no log
+/// in the shard, a placeholder item therefore lists the shard.
 fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (Origin, Seq)> + '_ {
     let is_unnamed = is_change && !held.seals.0.is_empty() && held.logs_of(me).next().is_none();
     let of_writer = |writer| {

@@ -16,7 +16,8 @@ use crate::replica::membership::reconfigure::moving::placed_at;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Lets a mutant ignore zones, or change the voters or committers of this node's shards.
+    /// Returns the placements of this node's shards as the active mutant computes them. The mutant may ignore zones, or change which
+    /// replicas vote or commit log entries.
     pub(super) fn mutate_placements(
         &self,
         mut placed: BTreeMap<ShardId, Arc<Placement>>,
@@ -44,7 +45,8 @@ impl Replica {
             .then(|| placement.with_one_quorum(only_old))
     }
 
-    /// Whether a mutant ignores this vote. Every vote matters, because only votes contain request IDs.
+    /// Whether the active mutant skips this vote when it copies another replica's votes. The correct code needs even a vote whose value the
+    /// local row already has, because only votes contain request IDs.
     pub(super) fn mutant_skips_vote(
         &self,
         turn: &Turn<'_>,
@@ -62,14 +64,14 @@ impl Replica {
             || (self.rules.broken(Mutant::StatelessVoteNotCopied) && is_stateless())
     }
 
-    /// Replaces the log ends that a quorum reported with this node's own ends.
+    /// Replaces each log's last position, as a quorum reported it, with the last position that this node has stored.
     pub(super) fn replace_with_local_ends(&self, ends: &mut Ends) {
         for ((shard, origin), end) in ends {
             *end = self.held_to(*shard, *origin);
         }
     }
 
-    /// The evicted peers, including those whose entries have not yet reached every replica.
+    /// All evicted peers. The correct code includes a peer only after its entries have reached every replica.
     pub(super) fn all_evicted_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.peers.keys().copied();
         peers.filter(|it| self.is_evicted(*it)).collect()

@@ -39,10 +39,10 @@
 //!    in `Move::from`, the old one.
 //! 2. In `learning`, A2 copies the rows, logs and change history at a limited rate, and receives new entries. No quorum
 //!    depends on A2. All four nodes report that they have completed stage 8.
-//! 3. In `joint`, A2, B1 and C1 each copy the accepted values of all other holders. A holder responds only when it
-//!    knows version 9, and from then on it ignores requests for votes from earlier stages. Its response therefore
-//!    includes everything that the old quorums alone can have chosen. A2 and C1 now have `x = 2`. Without this step,
-//!    they could later form a quorum that does not know the value.
+//! 3. In `joint`, A2, B1 and C1 each copy the accepted values of all other *holders*, the nodes that store the shard. A
+//!    holder responds only when it knows version 9, and from then on it ignores requests for votes from earlier stages.
+//!    Its response therefore includes every value that a quorum of only old replicas can have chosen. A2 and C1 now
+//!    have `x = 2`. Without this step, they could later form a quorum that does not know the value.
 //! 4. In `moved`, A2 serves clients. A1 finishes its writes in progress, and only then tells the other holders where
 //!    its logs end. They copy the entries up to there.
 //! 5. Version 11 ends the move, and A2 replaces A1 as a configuration voter for version 12. A1 has left the cluster, so

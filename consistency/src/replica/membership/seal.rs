@@ -53,9 +53,9 @@
 //!   between terms.
 //! - Suspicion affects only liveness. Sealing a healthy writer costs it a new term, but loses no write.
 //!
-//! Seals are also needed in two other cases. In the `joint` stage of a move, every writer's logs are sealed under both
-//! the old and the new replica set. After a replica loses its data, all logs of its region are sealed again before it
-//! votes.
+//! Seals are also needed in two other cases. In the `joint` stage of a *move* (rebalancing), every writer's logs are
+//! sealed under both the old and the new replica set. After a replica loses its data, all logs of its region are sealed
+//! again before it votes.
 //!
 //! # Reading order
 //!
@@ -127,7 +127,8 @@ impl Membership {
 impl Replica {
     /// Whether a replica in this region is suspected to be dead.
     pub(crate) fn is_gone(&self, now: Duration, node: NodeId) -> bool {
-        // Silence counts only while this node is running.
+        // A silent peer is suspected only after this process has run for long enough without a pause, because it could not hear the peer
+        // while it was paused.
         let awake = Duration::from_millis(REPLICA_SILENT_MS);
         let long_awake = now >= self.membership.sealer.awake_since + awake;
         let gone = |peer: &Peer| peer.lost || (long_awake && peer.is_gone(now));
@@ -225,7 +226,8 @@ impl Replica {
     fn is_due(&self, shard: ShardId, writer: NodeId, is_gone: bool) -> bool {
         let seal = self.seal_of(shard, writer);
         match (writer == self.me.node, is_gone) {
-            // A lost node seals its own logs only while it is blank. Until it votes, its neighbours would seal any new term again.
+            // A node that has lost data seals its own logs only while it is blank. Further seals would be useless: it counts as dead until
+            // it votes, so its neighbours would seal any new term again.
             (true, _) if self.is_lost() => self.is_blank(shard, writer),
             (true, _) => !seal.is_open() || self.lacks_joint_seal(shard, writer),
             (false, true) => seal.chosen_in.is_none() || self.lacks_joint_seal(shard, writer),
@@ -236,7 +238,8 @@ impl Replica {
     fn seal_writer_if_due(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
         let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
         let (is_own, is_gone) = (writer == self.me.node, self.is_gone(now, writer));
-        // Before peers confirm the store, a new term would put the uncommitted entries into a new log.
+        // Do not seal while the startup check is still waiting for peers. A new term would then put this node's uncommitted entries into a
+        // new log.
         let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && now < self.membership.held_back.until
             && !self.rules.broken(Mutant::LetInInDoubt);
@@ -269,13 +272,14 @@ impl Replica {
         match is_own || is_gone {
             true if due.is_empty() => {}
             true => self.propose_seal(turn, writer, &due),
-            // The writer is back, and may not know that it was sealed.
+            // The writer is reachable again, and may not know that it was sealed. Send it a rejection with the promised ballots, so that it
+            // starts a new term.
             false => self.refuse_seal(turn, writer, writer, Ballot::ZERO, &due),
         }
     }
 
-    /// Whether this node should seal a dead writer's logs now, which needs enough live replicas. Normally the first live replica proposes.
-    /// The others wait, and then find nothing left to do.
+    /// Whether this node should seal a dead writer's logs now. A majority of the replicas must be alive. Normally the first live replica
+    /// proposes the seal. Each later replica waits longer, and usually finds the logs already sealed.
     fn is_turn(&self, now: Duration, shard: ShardId, writer: NodeId) -> bool {
         let Some(committers) = self.committers(shard) else {
             return false;
@@ -315,7 +319,7 @@ impl Replica {
 impl Replica {
     /// Whether the current stage cannot end until some logs of a shard are sealed. There are three reasons:
     ///
-    /// - The shard still uses rosters, and the next stage needs seals.
+    /// - The shard still uses the rosters of stored format 1 (`roster.rs`), and the next stage needs seals.
     /// - In the `moved` stage, the new replica set must know all logs without the old set.
     /// - A force-removed writer's logs must end now, because no node waits for that writer after the move.
     pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
@@ -357,7 +361,8 @@ impl Replica {
                 turn.store(Family::Meta, layout::seals(*shard), &held.seals);
             }
             if former.contains(&self.me.node) {
-                // A move was rolled back. No client waits for the entries that this node logged as a new replica.
+                // This node is no longer a writer because a move was rolled back. Discard the uncommitted entries that it logged as a new
+                // replica. No client waits for them.
                 self.take_all_rest(turn, *shard);
             }
             for writer in former {
@@ -371,11 +376,12 @@ impl Replica {
 
 /// Seals after a data loss.
 impl Replica {
-    /// Discards this store's promises and acceptances, and rejects all ballots from before now. Until the store accepts a later ballot it
-    /// is *blank*: its reports about a writer's logs prove nothing.
+    /// Discards this store's promises and acceptances for seals, and promises a new ballot that is above all earlier ones. Returns that
+    /// ballot. Until the store accepts a later ballot it is *blank*: its reports about a writer's logs prove nothing.
     pub(super) fn forget_seals(&mut self, turn: &mut Turn<'_>) -> Ballot {
         self.membership.reset_sealer();
-        // All replicas of an evicted region get new stores, so their promises to each other are irrelevant.
+        // Skip this for a store that replaced an intact store after an eviction. All replicas of an evicted region get new stores, so their
+        // promises to each other are irrelevant.
         if self.membership.evicted.remembers || self.rules.broken(Mutant::ForgetsPromises) {
             return Ballot::ZERO;
         }

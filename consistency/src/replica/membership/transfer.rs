@@ -1,7 +1,9 @@
 //! Shard transfer: copies a shard from its other holders to a node that is a new replica or has lost its data.
 //!
-//! The caller lists the holders to copy from in `Fetches`. For a move, `transfer/stage.rs` makes that list. After a
-//! data loss, `rejoin/lost.rs` makes it. For each shard, the node queries one holder at a time, preferring the nearest:
+//! A *holder* is a node that stores the shard, and its *votes* are the values that it has accepted for strong
+//! operations. The caller lists the holders to copy from in `Fetches`. For a *move* (rebalancing), `transfer/stage.rs`
+//! makes that list. After a data loss, `rejoin/lost.rs` makes it. For each shard, the node queries one holder at a
+//! time, preferring the nearest:
 //!
 //! 1. The node sends a `Fetch`. The holder responds with a `Page` of its votes, if votes were requested. This repeats
 //!    until the last page, which also reports the holder's position in each log.
@@ -68,12 +70,14 @@ struct PendingFetch {
     round: u64,
     votes: Votes,
     again_at: Duration,
-    /// From the holder's last page: its log positions, and the time up to which it has retired tombstones.
+    /// From the holder's last page: its log positions, and the time up to which it has collected tombstones (its `retired` watermark, see
+    /// `maintenance/tombstones.rs`).
     holds: Option<HeldPositions>,
     /// The positions from the holder's previous response. This node needs to reach only these positions, unless the holder now reports
     /// lower ones. Otherwise an initial copy that is slower than client writes would never finish.
     held_before: Option<HeldPositions>,
-    /// The closed timestamps of absent nodes, from the last page. They become valid once this node has the corresponding entries.
+    /// The closed timestamps of the nodes that the move continues without, from the holder's last page. They become valid once this node
+    /// has the corresponding entries.
     statements: Vec<Statement>,
 }
 
@@ -144,7 +148,8 @@ impl Fetches {
 }
 
 impl Membership {
-    /// The fetches of the recovery if there is one, otherwise those of the stage. A recovering node does no work for a stage.
+    /// The fetches of the recovery from a data loss if one is running, otherwise those of the move's current stage. A recovering node does
+    /// no work for a stage.
     fn fetches(&self) -> &Fetches {
         let loss = self.loss.as_ref();
         loss.map_or(&self.transfers.fetches, |it| &it.fetches)
@@ -173,8 +178,8 @@ impl Replica {
         self.begin_transfers(turn);
     }
 
-    /// Repeats an overdue request. The entries that the holder listed may have become void, or the holder may be down. A late response to
-    /// the same request still counts.
+    /// Repeats an overdue request. The holder may be down, or it may have listed uncommitted entries that were removed since and will never
+    /// arrive. A late response to the same request still counts.
     fn repeat_fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
         let Some(mut asked) = self.membership.fetches_mut().in_flight.remove(&shard) else {

@@ -77,7 +77,7 @@ fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
 }
 
 #[test]
-fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
+fn log_positions_and_store_sequence_are_stored_once_per_batch_with_the_same_result() {
     let (mut plain, mut deferring) = (Fixture::new(1, 1, 32), Fixture::new(1, 1, 32));
     deferring.ends_batches = false;
     let rows = rows(32, 32);
@@ -105,7 +105,7 @@ fn deferred_bookkeeping_stores_the_same_records_once_per_batch() {
 }
 
 #[test]
-fn bookkeeping_is_written_at_once_if_a_step_changes_only_a_log_position() {
+fn store_sequence_is_written_at_once_if_a_step_changes_only_a_log_position() {
     let mut bench = Fixture::new(1, 1, 1);
     let mut turn = Turn::new(bench.now, &bench.disk);
     turn.move_log(row(1, 0).shard(), origin(1));
@@ -114,7 +114,7 @@ fn bookkeeping_is_written_at_once_if_a_step_changes_only_a_log_position() {
 }
 
 #[test]
-fn abandoned_round_leaves_no_timer() {
+fn abandoned_strong_write_leaves_no_timer() {
     let (mut bench, row) = (Fixture::new(1, 1, 1), row(1, 0));
     let put = Command::Put(row.clone(), Bytes::from_static(b"value"));
     let request = Request::new(put, Level::Strong, Duration::from_secs(20));

@@ -158,7 +158,7 @@ fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
         bench.replies[&id].clone().unwrap_err().reason,
         Reason::NotHere
     );
-    // A session waits for the entries that it lacks.
+    // The session read lacks entries. It keeps waiting here, because the scan cannot be forwarded before format 3.
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(local, Level::Session, seen, 0);
     bench.wait(1000);

@@ -83,8 +83,8 @@ impl Replica {
         }
         self.sessions.closed_timestamps.due =
             now + Duration::from_millis(CLOSED_TIMESTAMPS_STORE_MS);
-        // Also store the progress of all peers. A peer whose writes go to shards that this node does not hold triggers no other write
-        // of that record. This node may still be the only one that can detect the peer's data loss (`membership/rejoin/start.rs`).
+        // Also store the store sequences seen from all peers. Nothing else updates that record for a peer that writes only to shards that
+        // this node does not hold, and this node may be the only one that can detect that peer's data loss (`membership/rejoin/start.rs`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
@@ -215,8 +215,8 @@ impl Replica {
         }
     }
 
-    /// Acknowledges the heartbeat of a node with an outdated store. That node restarts with an empty store once it learns that
-    /// other nodes are voting.
+    /// Acknowledges the heartbeat of a node whose store is outdated because its region was evicted. That node restarts with an empty store
+    /// once it learns that other nodes are voting.
     pub(crate) fn answer_outdated(&mut self, turn: &Turn<'_>, from: NodeId, heartbeat: &Heartbeat) {
         let now = turn.now.monotonic;
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -225,7 +225,8 @@ impl Replica {
         if let Some(echo) = heartbeat.echo {
             peer.take_echo(echo.ping, Duration::from_micros(echo.held_us), now);
         } else if !self.rules.broken(Mutant::OutdatedEchoKept) {
-            // The peer has forgotten this node's heartbeats, so it would ignore a heartbeat that lists only the changes since then.
+            // Without an echo, the peer has forgotten this node's heartbeats, and would ignore a list of only the changes since one of
+            // them. List all logs again.
             peer.forget_echo();
         }
         peer.record_heartbeat(heartbeat.ping, false, now);
@@ -263,8 +264,8 @@ impl Replica {
             else {
                 continue;
             };
-            // A log can become shorter, so a heartbeat may lower a position that was reported earlier. Accept that only
-            // from a voting node, because the store of any other node may have lost entries.
+            // A log becomes shorter when its uncommitted entries are removed, so a heartbeat may lower a position that was reported
+            // earlier. Accept that only from a voting node, because the store of any other node may have lost entries.
             let may_end = heartbeat.votes && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {

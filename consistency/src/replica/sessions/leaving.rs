@@ -53,12 +53,14 @@ impl Replica {
     fn reply_depends_on_move(&self, now: Duration, id: JobId, job: &Job) -> bool {
         let request = &job.request;
         let Some(&target) = self.sessions.forwarded.get(&id) else {
-            // The write waits for acknowledgements of an entry in a shard that this node is about to release.
+            // The request was not forwarded. It matters only if it is a write that waits for acknowledgements of its entry, in a shard that
+            // this node is about to release.
             let shard = request.command.shard();
             return job.entry.is_some()
                 && !self.placement_of(shard).target().contains(self.me.node);
         };
-        // Reads and retries are handled locally again when a link closes.
+        // Only the first attempt of a write depends on the link. A forwarded read is served again when the link closes, and a retry must go
+        // to the node that received its first attempt.
         !request.command.is_read()
             && self.node_of_first_attempt(request).is_none()
             && self.peers.get(&target).is_some_and(|it| it.reachable(now))
@@ -67,7 +69,7 @@ impl Replica {
 
     /// The error for a forwarded request, if this node is shutting down and another replica can serve the request.
     pub(super) fn shutdown_refusal(&self, request: &Request) -> Option<Refusal> {
-        // Below level strong, only the node that received the first attempt knows its outcome.
+        // Do not reject a retry below level `strong`: only the node that received the first attempt knows its outcome.
         let needs_this_node = request.retry_of.is_some() && request.level != Level::Strong;
         (self.sessions.is_shutting_down && !needs_this_node)
             .then(|| Refusal::not_applied(Reason::ShuttingDown, SHUTTING_DOWN))

@@ -1,6 +1,7 @@
 //! Reports lost writes to each session that may have seen one, exactly once.
 //!
-//! A [`Gap`] is a time range in which a region may have lost writes. A session may have seen such a write in two cases:
+//! A [`Gap`] is a time range in which a region may have lost writes. A session token's *loss mark* is the end of the
+//! newest gap against which the session was checked. A session may have seen a lost write in two cases:
 //!
 //! * Its token's timestamp for the region is inside the gap.
 //! * That timestamp is past the start of the gap, and the token's loss mark is before the end of the gap. The token then

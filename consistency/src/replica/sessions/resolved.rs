@@ -52,7 +52,7 @@ pub struct Resolved {
     pub is_strong: bool,
     /// The lagging nodes that hold back the stable timestamp.
     pub waits_for: Vec<NodeId>,
-    /// See [`Resolved::without_quorum`].
+    /// At level strong, the shards whose quorum this node cannot reach.
     without_quorum: Vec<ShardId>,
     /// The timestamp of each region's newest applied entry.
     applied: Context,
@@ -65,7 +65,7 @@ pub struct Resolved {
     pub(crate) gaps: Vec<(RegionId, Gap)>,
     /// The gaps of nodes that hold none of these shards now, but may have written to them before rebalancing.
     pub(crate) former_gaps: Vec<(RegionId, Gap)>,
-    /// For each region, the last stage in which one of its nodes was removed by force.
+    /// For each region, the last rebalancing stage in which one of its nodes was force-removed.
     pub(crate) given_up: BTreeMap<RegionId, u64>,
     /// The time at which expiry is evaluated.
     pub(crate) moment: Hlc,
@@ -104,7 +104,7 @@ impl Resolved {
         times.any(|(region, time)| told(region) < time.min(self.applied.get(region)))
     }
 
-    /// Maps each resolved timestamp to a new value, and keeps the stage.
+    /// Returns a copy of `times` with `of` applied to each region's timestamp. The rebalancing stage stays the same.
     pub(crate) fn each(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
         let mut times = Context::new();
         for (region, time) in self.times.iter() {
@@ -200,8 +200,8 @@ impl Replica {
             topology: self.topology.clone(),
             rules: self.rules,
         };
-        // Stay within the clock's stored upper bound, because a restart may reissue later timestamps. A new writer
-        // cannot write below this time, because it has already adopted this node's clock.
+        // Limit the times to the clock's stored upper bound, because after a restart this node may assign any later timestamp to a write. A
+        // replica that starts writing later cannot write below this limit either, because it has adopted this node's clock by then.
         let mut latest = self.clock.within_reserve();
         if self.rules.broken(Mutant::ResolvedBeyondReserve) {
             latest = self.clock.moment(now);
@@ -260,8 +260,9 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// Whether change streams need a peer's heartbeats. If the peer is the only node of its region, each of its entries advances the
-    /// resolved timestamp. Otherwise, an idle peer holds back the entries of the region's other nodes until it sends a heartbeat.
+    /// Whether change streams on this node need frequent heartbeats from a peer. They do not if the peer is the only node of its region,
+    /// because each of its entries advances the resolved timestamp. In a larger region, an idle peer holds back the entries of the other
+    /// nodes until it sends a heartbeat.
     pub(super) fn listens_to(&self, node: NodeId) -> bool {
         let region = || self.topology.regions.get(&self.topology.region_of(node)?);
         self.sessions.listens && region().is_some_and(|it| it.len() > 1)

@@ -96,7 +96,8 @@ impl Replica {
         let time = theirs.chain(own).min().unwrap_or_default();
         let behind = Duration::from_millis(resolved.moment.ms().saturating_sub(time.ms()));
         if behind > Duration::from_millis(STABLE_LATE_MS) {
-            // An unresponsive node also holds back every node that waits for its writes.
+            // Report the unresponsive nodes first. They are the likely cause, because they also hold back every node that waits for their
+            // writes. If there are none, report the slowest replicas.
             let silent = self.peers.iter().filter(|(node, it)| {
                 let says_nothing = !it.reachable(now.monotonic) || it.applied.is_none();
                 says_nothing && self.delays_stable(**node, it, &settled)

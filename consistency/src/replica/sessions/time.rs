@@ -139,8 +139,8 @@ pub(crate) struct Time {
 }
 
 impl Time {
-    /// Creates the state at startup. The previous process had durably reserved its clock up to `reserved`, and knew the agreed time
-    /// `agreed`.
+    /// Creates the state at startup. `reserved` is the upper bound of its clock that the previous process stored, and `agreed` is the
+    /// agreed time that it stored.
     pub(crate) fn new(
         me: NodeId,
         topology: &Topology,
@@ -150,7 +150,7 @@ impl Time {
         now: Now,
     ) -> Time {
         let stored = |wall_ms| ReachedTime::new(Now { wall_ms, ..now });
-        // The reserved bound was ahead of the actual time.
+        // The stored bound was up to `CLOCK_RESERVE_MS` ahead of the actual time, so subtract that margin.
         let reached = stored(reserved.ms().saturating_sub(CLOCK_RESERVE_MS));
         let forgets = rules.broken(Mutant::AgreedTimeForgotten);
         let mut time = Time {
@@ -168,7 +168,8 @@ impl Time {
             agreed: stored(if forgets { 0 } else { agreed.ms() }),
             present: offset(now).max(reached.offset),
         };
-        // A clock that is close to its value before the restart cannot be far off.
+        // Trust a wall clock that is close to its value before the restart. Otherwise, writes wait for the peers' clocks, provided that the
+        // peers form a majority that could overrule this clock.
         let away_ms = now.wall_ms.abs_diff(reserved.ms());
         let can_be_overruled = time.of_majority(|node| (node != me).then_some(0)).is_some();
         match away_ms > CLOCK_TRUSTED_MS && can_be_overruled {
@@ -229,9 +230,9 @@ impl Time {
 
     /// Advances the agreed time to the time that a majority now shows, or to the peer's agreed time if that is later.
     fn agree(&mut self, peer: NodeId, of_peer: Offset, now: Duration) {
-        // The clock of a node without a recent heartbeat may have been changed since. Count its old reading only up to
-        // a time that both this node's monotonic clock and the peer's clock confirm. The peer's clock counts only if it
-        // does not share this region's time source.
+        // The clock of a node without a recent heartbeat may have been changed since. Count its old reading only up to `borne_out`, a time
+        // that both this node's monotonic clock and the clock of `peer` confirm. The clock of a peer in this node's region confirms nothing
+        // if there are other regions, because the two nodes may share a time source.
         let is_near = |nodes: &Vec<NodeId>| nodes.contains(&peer) && nodes.contains(&self.me);
         let is_far = self.regions.len() == 1 || !self.regions.iter().any(is_near);
         let borne_out = match self.readings.get(&peer).filter(|_| is_far) {

@@ -1,7 +1,9 @@
 //! Vouching: advances the closed timestamp of an unresponsive writer through the other replicas of its region.
 //!
-//! A replica that knows that the writer's logs are sealed *vouches* for the writer in its heartbeats, and lists where
-//! those logs end. It stops vouching when it promises the writer a new term.
+//! A *seal* is a decision of a region's replicas about where one writer's logs end (`membership/seal.rs`). A replica
+//! that knows that the writer's logs are sealed *vouches* for the writer in its heartbeats: it states that the writer
+//! has written nothing since, and lists where those logs end. It stops vouching when it promises the ballot with which
+//! the writer resumes writing.
 //!
 //! The writer cannot append again without promises from a majority of its region, and its clock is then above the
 //! clocks of that majority. Any two majorities overlap. Suppose that a majority has vouched for the writer until time
@@ -56,8 +58,8 @@ impl Replica {
         }
     }
 
-    /// The highest value that a majority vouches for on behalf of a writer. `own` is this node's value, and `of` derives a peer's
-    /// value from its closed timestamp.
+    /// The latest time up to which a majority of the writer's region vouches for the writer. `own` is the time to count for this node, and
+    /// `of` derives a peer's time from that peer's closed timestamp.
     fn vouched<T: Ord + Copy>(
         &self,
         shard: ShardId,

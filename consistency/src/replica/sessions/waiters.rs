@@ -12,7 +12,8 @@ use crate::key::{RegionId, ShardId};
 
 use crate::replica::pending::JobId;
 
-/// The kind of condition that the requests of one queue wait for. A replica can serve either all requests of a queue or none of them.
+/// The kind of condition that the requests of one queue wait for. Requests that only some replicas can serve have separate queues, so a
+/// change of this replica's role affects a whole queue alike.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Queue {
     /// Requests that are checked at the next opportunity, because they are new or were just forwarded.

@@ -55,13 +55,14 @@ impl Replica {
             return Hlc::ZERO;
         };
         if node == self.me.node {
-            // Timestamps increase along a log, so the first entry is the oldest.
+            // This node's own writes are complete up to its oldest uncommitted entry. Timestamps increase along a log, so only the first
+            // uncommitted entry of each log matters.
             let first = |origin: &Origin| held.uncommitted.first(*origin).map(|it| it.entry.hlc);
             let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_closed_timestamp_limit(shard));
             return match self.membership.standing() {
-                // The end of this node's own log is unknown.
+                // After a data loss, this node does not know which of its own writes it lacks.
                 Standing::Lost => Hlc::ZERO,
                 // The store may have lost later entries, and the peers have not yet confirmed that it is complete.
                 Standing::Asking { .. } => before.min(self.membership.opened_newest()),
@@ -69,7 +70,8 @@ impl Replica {
             };
         }
         if held.placement.is_learner(self.me.node) {
-            // The peers have not yet reported what they wrote before they knew of this replica.
+            // This node is a new replica of the shard. The peers have not yet reported what they wrote to it before they knew of this
+            // replica.
             return Hlc::ZERO;
         }
         let relayed = held.relayed.get(&node).copied().unwrap_or(Hlc::ZERO);
@@ -344,7 +346,7 @@ impl Replica {
 
     /// Whether a peer can report the outcome of a write that it has received. A peer that is shutting down still can.
     fn answers_retries(&self, now: Duration, node: NodeId) -> bool {
-        // A forwarded request names the peer's current run, which is unknown until the peer's first heartbeat.
+        // A forwarded request contains the peer's start number, which is unknown until the peer's first heartbeat.
         let peer = self.peers.get(&node).filter(|it| it.last_ping.is_some());
         peer.is_some_and(|it| it.reachable(now) && !it.lost)
     }
@@ -550,7 +552,8 @@ impl Replica {
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
         request.deadline = turn.now.monotonic + request.deadline.min(bound);
-        // The forwarding node's limit on requests is not enough. A cancelled request no longer counts there, but continues to run here.
+        // Limit the open requests here too. The forwarding node's limit is not enough, because a cancelled request no longer counts there,
+        // but continues to run here.
         let is_full = self.jobs.len() >= self.batches.caps.open_requests;
         let refusal = self
             .shutdown_refusal(&request)

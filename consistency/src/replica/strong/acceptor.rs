@@ -1,10 +1,12 @@
-//! The acceptor's message handlers, its stored slots, and shard epochs.
+//! The acceptor's message handlers, its stored *slots* (the promised ballot and accepted value of each row), and shard
+//! epochs.
 //!
 //! `on_vote_message` receives every message of the strong register. It handles requests to this acceptor, and passes
 //! responses to the coordinator if their epoch and round are current.
 //!
-//! The step that gives a promise or an acceptance also writes it. An acceptance leaves only when its record is durable.
-//! A promise can leave earlier, because the restart promise replaces a lost record (`dependencies.rs`). A node that may have lost earlier
+//! The step that gives a promise or an acceptance also writes it. An acceptance is sent only when its record is
+//! durable. A promise can be sent earlier, because a node that restarts treats a ballot above all its earlier promises
+//! as promised for every row. This is the *restart promise* (`dependencies.rs`). A node that may have lost earlier
 //! votes does not vote.
 //!
 //! An acceptor rejects a request from an older shard epoch, and returns its own epoch. A node that learns of a newer
@@ -127,7 +129,8 @@ impl Replica {
         }
     }
 
-    /// Handles a rejection from an acceptor or from the row's owner. `promised` is the competing ballot.
+    /// Handles a rejection from an acceptor, or from the node to which the batch was forwarded (`combining.rs`). `promised` is the
+    /// competing ballot.
     fn on_nack(&mut self, turn: &mut Turn<'_>, vote: &Vote, promised: Ballot) {
         if self.on_batch_returned(turn, vote, promised) {
             return;
@@ -180,7 +183,8 @@ impl Replica {
         self.restart_reads(turn, shard);
     }
 
-    /// Restarts all strong operations after the roles of replicas have changed. Discards all reserved ballots and owners.
+    /// Restarts all strong operations after the roles of replicas have changed. Discards all reserved ballots, and the hints about which
+    /// node proposes for each contended row.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
         // Allow delegation to every region again. A region may have dropped a batch only because the batch came from
@@ -227,8 +231,8 @@ impl Replica {
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted = self.load_accepted(turn, row)?;
-        // An acceptor accepts a ballot that equals its promise. The watermark itself must be rejected, so an absent
-        // slot counts as having promised the ballot that follows the watermark.
+        // A row without a slot may have had its votes garbage-collected, so ballots up to the shard's watermark must be rejected. An
+        // acceptor accepts a ballot that equals its promise, so the row counts as having promised the ballot that follows the watermark.
         let absent = promised.is_none() && accepted.is_none();
         let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
         let watermark = watermark.filter(|it| *it > Ballot::ZERO);
@@ -258,7 +262,8 @@ impl Replica {
         Ok((self.load_slot(turn, row)?, self.read_for_reply(turn, row)?))
     }
 
-    /// Reads a row to report to a client or a peer. Hides a retired tombstone, which would otherwise spread again just before its removal.
+    /// Reads a row to report to a client or a peer. Hides a tombstone that collection has marked for removal (*retired*), because reporting
+    /// it could copy it back to replicas that have already removed it.
     pub(crate) fn read_for_reply(
         &self,
         turn: &Turn<'_>,
@@ -275,7 +280,8 @@ impl Replica {
     fn on_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: Vote, ballot: Ballot) {
         let (mut slot, record) = match self.load_row(turn, &vote.row) {
             Ok(loaded) => loaded,
-            // Do not promise without the row, because the proposer would conclude that it has no eventual writes.
+            // Do not promise if the row is unreadable. A promise without the row would make the proposer conclude that the row has no
+            // eventual writes.
             Err(damage) if from == self.me.node => {
                 self.refuse_damaged(turn, &vote.row, damage);
                 return;
@@ -378,7 +384,7 @@ impl Replica {
         self.send(turn, from, message);
     }
 
-    /// Stores an accepted value, and marks its row as unsettled.
+    /// Stores an accepted value, and schedules its row for recovery in case no log entry shows that the value was chosen (`recovery.rs`).
     pub(crate) fn store_accepted(
         &mut self,
         turn: &mut Turn<'_>,

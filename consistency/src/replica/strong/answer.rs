@@ -1,6 +1,6 @@
 //! The log entry, receipt and reply for a strong operation whose value is chosen.
 //!
-//! A reply leaves only when a log entry with the chosen value is durable in this region, and the reply's session token
+//! A reply is sent only when a log entry with the chosen value is durable in this region, and the reply's session token
 //! covers that entry. A session that continues at level `session`, on any node, therefore waits for the value that it
 //! has seen. A row that was never written needs no entry.
 
@@ -95,7 +95,8 @@ impl Replica {
         if self.mutant_skips_entry(&results) {
             return self.answer_without_entry(turn, value, results);
         }
-        // In the stage `moved`, the previous replicas finish the operations that they have started.
+        // A replica logs the value if it serves the shard. In the rebalancing stage `moved`, the previous replicas also do, to finish the
+        // operations that they have started.
         let writes = |it: &Shard| {
             it.placement.servers().contains(self.me.node)
                 || it.placement.stage() == Some(Stage::Moved)
@@ -141,7 +142,8 @@ impl Replica {
     }
 }
 
-/// The error for a condition that was not met. It counts as a linearizable read.
+/// The error for a conditional write whose condition was not met. The failed check counts as a linearizable read, so the error carries the
+/// row's etag and a session token.
 pub(crate) fn condition_failed(etag: Bytes, context: Context) -> Refusal {
     Refusal {
         etag,

@@ -96,7 +96,8 @@ impl Replica {
         let Some(group) = self.group_mut(row) else {
             return false;
         };
-        // The owner is alive, so it may be asked again. Any earlier response was only late.
+        // The owner's ballot shows that it is alive, so allow this batch to be forwarded to it again, even if an earlier request to it
+        // timed out.
         group.combiners.retain(|asked| *asked != owner);
         self.strong
             .owners
@@ -327,7 +328,7 @@ impl Replica {
             return;
         }
         if !self.quorum_reachable(turn.now.monotonic, vote.row.shard()) {
-            // The sender may be able to reach a quorum, and proposes the batch itself after a timeout.
+            // Drop the batch. The sender may be able to reach a quorum, and proposes the batch itself after a timeout.
             return;
         }
         let row = vote.row.clone();
@@ -353,7 +354,7 @@ impl Replica {
         if coordinator.handed.len() < self.batches.caps.forwarded_groups {
             coordinator.handed.push(handed);
         }
-        // This node may also have forwarded its own batch to the sender. Each node then proposes the other's batch.
+        // Start proposing, even if this node has forwarded its own batch to the sender. In that case, each node proposes the other's batch.
         self.next_group(turn, &row);
     }
 
@@ -368,7 +369,8 @@ impl Replica {
         if group.handed.is_empty() {
             return;
         }
-        // The outcome relies on the votes that this node received, even though other nodes log it.
+        // Store the voters' store sequences (`replica/seen.rs`). The outcome relies on the votes that this node received, even if only
+        // other nodes log it.
         self.store_all_seen(turn);
         // This node is the row's owner only if it does not forward its own batches to another node.
         let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();

@@ -1,7 +1,8 @@
 //! The coordinator of strong writes: queues operations, forms batches and runs attempts.
 //!
 //! Each row has a queue, from which the coordinator takes up to [`GROUP_OPERATIONS_MAX`] operations as one batch. It
-//! proposes one such batch per row at a time, not counting batches that it has forwarded to the row's owner.
+//! proposes one such batch per row at a time. Batches that it has forwarded to the row's *owner*, the node that
+//! proposes for a contended row (`combining.rs`), do not count.
 //!
 //! A batch is fixed once it has been proposed. The coordinator proposes it again under new ballots until it is chosen
 //! or no request waits for it. The value records the recent batches of each proposer, so each batch takes effect once.
@@ -478,7 +479,8 @@ impl Replica {
         }
     }
 
-    /// Absorbs the row's local eventual state, because this node's own promise may not be part of the quorum.
+    /// Merges this node's eventual writes to the row into `base`. The quorum's promises may lack those writes, because this node need not
+    /// be part of the quorum.
     fn absorb_own(
         &self,
         turn: &mut Turn<'_>,
@@ -733,7 +735,8 @@ fn payload(command: &Command) -> usize {
     }
 }
 
-/// The strong operation of a request. `resets` selects how a counter is deleted.
+/// The strong operation of a request. If `resets` is set, a delete of a counter writes a reset. Otherwise, it subtracts the counter's
+/// current value.
 pub(super) fn operation_of(
     topology: &Topology,
     request: &Request,

@@ -62,7 +62,7 @@ impl Replica {
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
         let route = |region: &RegionId| {
             let mut far = self.nearest(now, voters, *region);
-            // The last node executes the batch, so it must not be a new replica. A row whose tombstone was collected
+            // The last node executes the batch, so put a replica that already serves the shard last. A row whose tombstone was collected
             // must restart above the shard's watermark, which a new replica may not have yet.
             let is_old = |node: &NodeId| held.placement.servers().contains(*node);
             let blind = self.rules.broken(Mutant::LearnerExecutes);
@@ -208,7 +208,8 @@ impl Replica {
         let votes = self.peers.get(&from).is_some_and(|peer| peer.votes);
         let votes = votes || self.rules.broken(Mutant::DelegatesWithoutVote);
         if !votes || group.promises.by.last() != Some(&from) {
-            // The sender's promise does not count. If the sender has only just begun to vote, the ordinary phases will ask it again.
+            // Drop the batch, because the sender's promise does not count: the sender is not known to vote, or did not add the last
+            // promise. If the sender has only just begun to vote, the ordinary phases will ask it again.
             return;
         }
         let (mut slot, record) = match self.load_row(turn, &group.vote.row) {
@@ -236,8 +237,8 @@ impl Replica {
             Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
             Ok(Taken::Promised(promises)) => {
                 self.store_promise(turn, &group.vote.row, group.ballot);
-                // Store the previous node's progress, so that this node can detect it if that node restarts with an old
-                // copy of its store. The record is durable before this node sends its acceptance.
+                // Store the sender's store sequence, so that this node can detect it if the sender restarts with an old copy of its store.
+                // The record is durable before this node sends its acceptance.
                 self.store_seen_of(turn, from);
                 self.send_along_route(turn, Delegate { promises, ..group });
             }
@@ -321,7 +322,8 @@ impl Replica {
             return;
         }
         if !self.may_delegate() {
-            // This node has stopped voting, but the other voters can still choose a value.
+            // This node has stopped voting, so it cannot complete the quorum. Start a new attempt, in which the other voters can still
+            // choose a value.
             self.begin_attempt(turn, row);
             return;
         }

@@ -1,7 +1,9 @@
 //! Finds the newest write that each message of the strong register depends on, so that the message need not wait for later writes.
 //!
-//! After each step, the store sequence of that write goes into the message's envelope. The driver may send the message as soon as the
-//! sequence file has reached it ([`Envelope::may_leave_early`]).
+//! After each step, the store sequence of that write goes into the message's envelope. The process that hosts the
+//! replica may send the message as soon as that write is durable and the *sequence file*, the file that records the
+//! store sequence, has reached it ([`Envelope::may_leave_early`]). A *clock bound* is a stored upper bound of the
+//! node's clock.
 //!
 //! | Message | Depends on |
 //! | --- | --- |
@@ -66,7 +68,7 @@ pub(crate) struct Dependencies {
     clock: [ClockBound; 2],
     /// The clock bound at startup.
     resumed_at: Hlc,
-    /// Whether a proposal of the current step has absorbed eventual writes.
+    /// Whether a proposal of the current step has absorbed eventual writes, that is, merged them into its value.
     absorbed: bool,
 }
 
@@ -87,7 +89,8 @@ impl Dependencies {
         }
     }
 
-    /// Makes the accept requests of the current step depend on their rows.
+    /// Records that a proposal of the current step includes eventual writes. The step's accept requests then also wait for the newest write
+    /// of their row.
     pub(crate) fn note_absorbed(&mut self) {
         self.absorbed = true;
     }
@@ -130,7 +133,8 @@ impl Dependencies {
 
     /// Records the writes of a step, and sets the store sequence of its messages.
     fn stamp(&mut self, effects: &mut [Effect], step: Step) {
-        // An accept request does not depend on the proposer's own acceptance, which the same step writes.
+        // Look up the dependencies of accept requests before this step's writes are recorded. An accept request does not depend on the
+        // proposer's own acceptance, which the same step writes.
         for envelope in envelopes(effects) {
             if let Message::Accept { vote, .. } = &envelope.message {
                 envelope.store_sequence = self.written(Family::Slot, &vote.row);

@@ -1,7 +1,8 @@
 //! The coordinator's state for one row: the queue of requests, the batches in progress and the phase of each batch.
 //!
 //! A batch is a [`Group`]. It is in one of three fields of [`Coordinator`]: `group` while this node proposes it, `away`
-//! while the row's owner has it, and `back` after the owner has returned it or failed to respond.
+//! while the row's owner has it, and `back` after the owner has returned it or failed to respond. The *owner* is the
+//! node that proposes the batches of all coordinators of a contended row (`combining.rs`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

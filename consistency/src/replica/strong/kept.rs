@@ -7,6 +7,8 @@
 //!
 //! A reserved ballot is removed before it is used, so it serves one batch, once. It does not lock the row: another
 //! coordinator's newer ballot overrides it. This coordinator then finds out from its own slot or from a rejection.
+//!
+//! A *slot* is an acceptor's stored promise and accepted value for one row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,7 +132,8 @@ impl Replica {
                 .kept
                 .keep(row, kept, now, self.batches.caps.reserved_ballots);
         }
-        // A proposed read must see the eventual writes of a quorum, so it needs the prepare phase.
+        // Do not use the reserved ballot for a batch that contains a read. A read must see the eventual writes of a quorum, which only the
+        // prepare phase collects.
         let batches = self.batches(row);
         let mut operations = batches.iter().flat_map(|batch| &batch.operations);
         if !self.may_delegate() || operations.any(|it| it.action == Action::Read) {
@@ -141,8 +144,8 @@ impl Replica {
             // A quorum without this acceptor has chosen a newer value from another proposer.
             return None;
         }
-        // This path skips the prepare phase, so it does not learn the clocks of other nodes. One of them may be ahead, and
-        // may already have reported the value as expired.
+        // Do not use the reserved ballot for a value that expires soon. This path skips the prepare phase, so it does not learn the clocks
+        // of other nodes. One of those clocks may be ahead, and its node may already have reported the value as expired.
         let soon = self.clock.moment(turn.now).plus_ms(CLOCKS_APART_MAX_MS);
         let ends = slot.value.as_ref().is_some_and(|value| value.ends_by(soon));
         if ends && !self.rules.broken(Mutant::KeptThoughEnding) {

@@ -35,7 +35,7 @@ pub(super) struct ProposalMutation {
 
 /// The mutations of the coordinator.
 impl Replica {
-    /// Rejects a compare-and-set if it would fail against the local slot.
+    /// Rejects a compare-and-set without consulting a quorum, if it would fail against this node's accepted value. Returns whether it did.
     pub(super) fn cas_false_from_cache(
         &mut self,
         turn: &mut Turn<'_>,
@@ -174,7 +174,8 @@ impl Replica {
         })
     }
 
-    /// Replies at once, with session tokens that cover the value's stamp instead of a log entry.
+    /// Replies at once without a log entry. The session tokens get the timestamp of the register's value instead of the timestamp of an
+    /// entry.
     pub(super) fn answer_without_entry(
         &mut self,
         turn: &mut Turn<'_>,
@@ -187,7 +188,8 @@ impl Replica {
         }
     }
 
-    /// Lets a mutant put the value's stamp into session tokens, instead of the time of its log entry.
+    /// Returns the timestamp for session tokens: `hlc`, which is that of the log entry, or under `TokenFromStamp` the timestamp of the
+    /// register's value.
     pub(super) fn mutate_token_time(&self, hlc: Hlc, value: &StrongValue) -> Hlc {
         if self.rules.broken(Mutant::TokenFromStamp) {
             return stamp_hlc(value);

@@ -138,7 +138,7 @@ impl Replica {
             let Some(job) = self.jobs.get(&id) else {
                 continue;
             };
-            // No client waits for a recovery.
+            // Do not count a read that this node started itself (`recovery.rs`), because no client sees its failure.
             if job.requester != Requester::Recovery {
                 turn.note(Note::QuorumLost);
             }
@@ -152,9 +152,9 @@ impl Replica {
         }
     }
 
-    /// Whether the local store can be trusted for a proposal. A proposal absorbs the local row and uses the local watermark,
-    /// so an old copy of the store could restore deleted data. A node that has lost data fails the row's operations. A node
-    /// whose store is not confirmed yet tries again later.
+    /// Whether the local store can be trusted for a proposal. A proposal merges the local row into its value and uses the local watermark,
+    /// so an old copy of the store could restore deleted data. If this node has lost data, the call also fails the row's operations. If a
+    /// quorum has not confirmed the store yet, the attempt times out and is repeated.
     pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         if self.rules.broken(Mutant::ProposedInDoubt) {
             return true;

@@ -2,7 +2,7 @@
 //!
 //! A read queries the acceptors, and [`crate::register::reader`] decides how it continues:
 //!
-//! * If the newest accepted value is proven to be chosen, the read returns it after one round trip.
+//! * If the responses prove that the newest accepted value is chosen, the read returns it after one round trip.
 //! * If the value is unproven, the read first sends it to the acceptors that lack it. The code calls this *helping*.
 //! * If the value lacks eventual writes of the quorum or of this node, the read joins the row's write queue, so that a
 //!   proposal absorbs those writes. It does the same if a higher ballot prevents it from proving the value.
@@ -62,7 +62,7 @@ impl StrongRead {
 }
 
 impl Replica {
-    /// Starts a strong read. If the local row has eventual writes that the local slot lacks, the read is proposed
+    /// Starts a strong read. If the local row has eventual writes that this node's accepted value lacks, the read is proposed like a write
     /// immediately, because a query would only add a round trip.
     pub(crate) fn begin_read(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row) {
         self.begin_read_again(turn, id, row, 0);

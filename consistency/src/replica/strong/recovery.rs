@@ -5,7 +5,8 @@
 //! The read proves a value and logs it here if necessary. Every chosen value thus reaches the eventual view of every
 //! replica.
 //!
-//! The set of unsettled rows exists only in memory. After a restart, a background scan of the slots rebuilds it.
+//! The set of unsettled rows exists only in memory. After a restart, a background scan of the *slots*, the acceptor's
+//! stored state for each row, rebuilds it.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -109,7 +110,8 @@ impl Replica {
         value: &Bytes,
     ) -> Result<(), Damaged> {
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
-        // A damaged row does not stop this node from voting. It stays unsettled until it is repaired.
+        // Treat a damaged row as having no chosen value instead of reporting the damage, so that it does not stop this node from voting.
+        // The row stays unsettled until it is repaired.
         let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
         let is_held = self.shards.contains_key(&row.shard());
         if is_held
@@ -127,7 +129,8 @@ impl Replica {
         if !self.votes() {
             return;
         }
-        // The voters are responsible for the values that this replica accepted before it became read-only.
+        // Stop tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
+        // before.
         let (me, shards) = (self.me.node, &self.shards);
         let only_reads = |it: &Shard| it.placement.stage().is_none() && !it.voters().contains(me);
         if !self.topology.read_only.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! An accepted value is stored as a *head* record, plus pages that hold its table of request IDs. The tables of
 //! recently used rows stay in memory, so a write to a hot row reads only the head. A cached table is used only if it
-//! has the digest that the head names. The cache therefore needs no invalidation when slots are deleted.
+//! has the digest that the head names. The cache therefore needs no invalidation when accepted values are deleted.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -166,7 +166,8 @@ impl Replica {
     }
 }
 
-/// The paging of the accepted value under `key`. Callers have loaded the slot in the same step, so they have reported any damage.
+/// The page count and digest in the head record under `key`, if the value has pages. Read errors are ignored, because callers have loaded
+/// the same record in this step and have reported any damage.
 fn stored_paging(turn: &Turn<'_>, key: &Bytes) -> Option<Paging> {
     Paging::of_record(&turn.get(Family::Slot, key).ok()??)
 }
@@ -185,7 +186,7 @@ fn read_pages(
 ) -> Result<RequestIds, Damaged> {
     let mut records = Vec::new();
     for page in 0..paging.pages {
-        // The digest reveals a missing page.
+        // Skip a missing page. `decode_pages` detects it, because the digest does not match.
         records.extend(get(&page_key(row, page))?);
     }
     let table = paging.decode_pages(&records);

@@ -1,4 +1,5 @@
-//! Continues a move without unresponsive nodes, and lets those nodes catch up when they return.
+//! Continues a *move* (a rebalancing, see `reconfigure.rs`) without unresponsive nodes, and lets those nodes catch up
+//! when they return.
 //!
 //! An *absent* node keeps its shards, votes and logs. It can miss the last entries of replicas that left during the
 //! move, and those writers no longer send heartbeats that would reveal the missing entries. The node therefore fetches
@@ -30,7 +31,8 @@ pub(crate) struct UnresponsivePeers {
 
 /// Continuing a move without absent nodes.
 impl Replica {
-    /// Tracks the unresponsive peers. An absent node proposes nothing, because it may be cut off itself while its peers are healthy.
+    /// Tracks the unresponsive peers, and prepares a proposal to declare them absent once the same peers have been unresponsive for
+    /// `ABSENT_AFTER_MS`. If this node is absent itself, it proposes nothing, because it may be the node that is cut off.
     pub(crate) fn watch_silence(&mut self, now: Duration) {
         let moves = self.moves();
         let silent = self.peers.iter();
@@ -55,8 +57,8 @@ impl Replica {
     /// two configuration voters that disagree about which nodes are reachable would undo each other's versions forever.
     fn moves_without(&self, silent: &BTreeSet<NodeId>) -> Option<Moves> {
         let mut absent = silent.clone();
-        // If a replica set has lost its majority, treat all of its nodes as absent. The reachable nodes may have entries that they cannot
-        // commit, and the move would wait for those entries.
+        // If the majority of a shard's replicas in one region is unresponsive, treat all of those replicas as absent. The reachable ones
+        // may have entries that they cannot commit without a majority, and the move would wait for those entries.
         let sets = self
             .topology
             .shards()
@@ -102,8 +104,8 @@ impl Replica {
         (statements, absent.into_iter().filter_map(seen).collect())
     }
 
-    /// Records the store sequences of absent nodes, as another holder has reported them. That holder may leave the cluster, and then no
-    /// peer might be left to detect that an absent node's store was rolled back.
+    /// Records the store sequences of absent nodes, as another replica of the shard has reported them. That replica may leave the cluster,
+    /// and then no peer might be left to detect that an absent node's store was rolled back.
     pub(crate) fn record_absent_nodes(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
             if !self.rules.broken(Mutant::AbsentUnwitnessed)
@@ -117,8 +119,9 @@ impl Replica {
         }
     }
 
-    /// Restricts the closed timestamps of absent nodes when this node completes the `joint` stage. Such a timestamp covers only the shards
-    /// that both nodes held when it was sent. For new shards, only the values that their other holders have relayed count.
+    /// Lowers the closed timestamps of absent nodes when this node completes the `joint` stage. An absent node's last heartbeat covers only
+    /// the shards that both nodes held when it was sent. For a shard that this node has gained since, only the closed timestamp that the
+    /// shard's other replicas have reported (`relayed`) is valid.
     pub(crate) fn narrow_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for node in self.moves().absences.absent.clone() {
@@ -142,8 +145,9 @@ impl Replica {
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
                 self.set_closed_timestamp(turn, node, least);
-                // Do not extend the time for which the absent node vouches for an unresponsive writer, because other holders relay only the
-                // absent node's own writes. The relayed timestamps remain in `relayed`.
+                // The absent node's closed timestamp also limits how long it vouches for an unresponsive writer (`sessions/vouching.rs`).
+                // Cap the timestamp at the value that this node heard directly, because the timestamps from other replicas cover only the
+                // absent node's own writes. Those timestamps remain in `relayed`.
                 if let Some(peer) = self.peers.get_mut(&node)
                     && vouches
                     && !self.rules.broken(Mutant::AbsentVouchesOn)
@@ -185,8 +189,8 @@ impl Replica {
         nodes
     }
 
-    /// Makes peers in other regions report all their log positions again. A writer that has left the cluster may have ended a log before
-    /// the position that was reported earlier.
+    /// Makes peers in other regions report all their log positions again. While this node was absent, the log of a writer that left the
+    /// cluster may have been cut short of a reported position, and this node would wait for the missing entries forever.
     pub(crate) fn forget_remote_statements(&mut self) {
         let far = self.peers.keys().copied().filter(|it| !self.is_near(*it));
         for node in far.collect::<Vec<_>>() {

@@ -12,6 +12,9 @@
 //! No store is listed before the first version, so the first version needs the votes of all deciders. One surviving
 //! disk is then enough to remember it.
 //!
+//! A *move* is a rebalancing. Its progress is part of the configuration, so each of its stages starts with a new
+//! version (`reconfigure.rs`).
+//!
 //! `configured.rs` applies and distributes the chosen version.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,7 +192,8 @@ impl Replica {
                 given_up,
                 max_rate,
             } => {
-                // An older version would ignore the zones, and compute other replicas.
+                // A release that does not know stored format 3 would ignore the zones and place the replicas differently, so reject a
+                // topology that introduces zones until every node reads that format.
                 if topology.has_zones()
                     && !self.topology.has_zones()
                     && !self.writes_format_3()
@@ -307,7 +311,8 @@ impl Replica {
             .deciding
             .proposal
             .take_if(|it| now >= it.deadline);
-        // The ballot must be higher than any that the lost store may have promised.
+        // Propose to list this node's store if the configuration lacks it. A node that lost its data first waits until it is recovering
+        // votes. Only then is its clock, and therefore its ballot, above any ballot that the lost store may have promised.
         let names_store = self.membership.configuration.is_some()
             && (self.votes() || self.is_recovering_votes())
             && self.deciders().contains(self.me.node)
@@ -369,9 +374,9 @@ impl Replica {
         all.reached(has)
     }
 
-    /// Recovers this node's votes if the configuration does not list its store. Waits until the deciders that have not promised are too few
-    /// to form a quorum. The promises then include every value that this node's earlier store helped to choose, and no proposal that the
-    /// earlier store promised can succeed later.
+    /// Recovers this node's votes on the next version if the configuration does not list its store. Does nothing until the deciders that
+    /// have not promised are too few to form a quorum. The promises then include every value that this node's earlier store helped to
+    /// choose, and no proposal that relies on a promise of the earlier store can succeed later.
     fn recover_decider_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
         let is_covered = self
             .deciders()
@@ -411,8 +416,9 @@ impl Replica {
         self.peers.iter().all(|(node, peer)| {
             let is_heard =
                 peer.reachable(now) && peer.last_ping.is_some() && !self.is_outdated(*node);
-            // A decider in the `Lost` state may already be voting on versions. Until it learns that this node has restarted, it still
-            // counts an acceptance from this node's lost store.
+            // A decider that has lost its data need not promise, but only if it has acknowledged a heartbeat from this run of this node. It
+            // may already be proposing a version, and until it learns of this node's restart, it still counts an acceptance from this
+            // node's lost store.
             let is_spared =
                 peer.lost && (peer.echoed > 0 || self.rules.broken(Mutant::LostDeciderUntold));
             is_heard
@@ -558,13 +564,15 @@ impl Replica {
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
-        // The first version may depend on a region whose eviction its proposer does not know of.
+        // Do not vote on the first version while a decider is evicted. The proposer may not know of the eviction, and its version may
+        // depend on the evicted region.
         let is_evicted =
             |it| self.is_evicted(it) && !self.rules.broken(Mutant::FirstBesideEviction);
         let counts = match self.votes() {
             true if self.configuration().is_none() => !self.deciders().nodes().any(is_evicted),
             true => remembers,
-            // This node's own vote may be needed for the version that records its loss.
+            // A node that has lost data may vote in the last phase of its recovery, because the version that records its loss may need this
+            // vote.
             false => remembers && self.is_recovering_votes(),
         };
         let fits = next.is_none_or(|next| self.fits(next));
@@ -596,12 +604,12 @@ impl Replica {
         self.membership.deciding.keep(turn, votes);
         if self.membership.deciding.attempt.is_none() && self.membership.deciding.proposal.is_none()
         {
-            // Give the proposer time to finish.
+            // Postpone this node's own next attempt, so that it does not preempt the proposer.
             self.schedule_chain_timer(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
         }
         match answer {
             Ok(answer) => self.send(turn, to, Message::Chain(answer)),
-            // A duplicate request.
+            // This ballot is already promised, so the request is a duplicate and needs no response.
             Err(nack) if nack.promised == ballot => {}
             Err(_) => self.send(turn, to, Message::Chain(Chain::Refused { ballot })),
         }

@@ -5,12 +5,14 @@
 //! versions.
 //!
 //! A node does not process a message from a version that it does not know, because the message may depend on unknown
-//! shards, writers and voters. It also ignores requests for votes from an earlier stage of a move.
+//! shards, writers and voters. It also ignores requests for votes from an earlier stage of a *move* (rebalancing).
 //!
-//! A lost store may have voted in keyspaces that the node's topology file does not list. Two rules cover this case:
+//! A node that has lost its store may have voted in keyspaces that its topology file does not list. Two rules cover
+//! this case:
 //!
 //! - A voting node accepts new keyspaces only from a peer that has responded to its startup check.
-//! - A node that lost its data votes again only after the deciders have told it the newest version.
+//! - A node that lost its data votes again only after the configuration voters (*deciders*) have told it the newest
+//!   version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ use crate::replica::seals::sealer;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 
-/// The mutants that read heartbeats of earlier stages.
+/// The mutants that process a heartbeat from an earlier stage of a move instead of ignoring it.
 const READ_OLD_HEARTBEATS: [Mutant; 4] = [
     Mutant::OldHeartbeatBelieved,
     Mutant::StatedOutlivesMove,
@@ -40,7 +42,8 @@ const READ_OLD_HEARTBEATS: [Mutant; 4] = [
     Mutant::FormerVouches,
 ];
 
-/// Loads the stored configuration and selects the topology: the applied topology if there is one, otherwise the one from the file.
+/// Loads the stored configuration and selects the topology: the configuration's topology if an operator has applied one, otherwise the
+/// topology from the node's file.
 pub(crate) fn load(
     reader: &dyn Reader,
     file: Arc<Topology>,
@@ -95,8 +98,9 @@ impl Replica {
         if theirs < self.version() && is_heartbeat {
             self.send_configuration(turn, from);
         }
-        // Ignore a heartbeat from an outdated stage. It has no closed timestamp for the shards that this node has gained since. If it is
-        // from a move that was rolled back, it may also report void entries, or vouch under a deleted seal.
+        // Ignore a heartbeat from an outdated stage, because it does not cover the shards that this node has gained since. If it is from a
+        // move that was rolled back, it may also report uncommitted entries that were removed since, or vouch for a writer on the basis of
+        // a seal that the rollback deleted (`sessions/vouching.rs`).
         let moves = self.moves();
         let under_way = moves.under_way.as_ref();
         if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
@@ -177,7 +181,8 @@ impl Replica {
             return;
         }
         if !self.fits(chosen) {
-            // This node's topology file has different keyspaces, and rows may be stored under their numbers.
+            // Ignore the version, because it conflicts with this node's topology. For example, the topology file may list other keyspaces,
+            // whose rows are already stored under the same keyspace numbers.
             turn.note(Note::Fenced);
             return;
         }
@@ -199,7 +204,7 @@ impl Replica {
         if self.topology.has(self.me.node) && !self.established().has(self.me.node) {
             self.eventual.recent_mut().note_join();
         }
-        // This includes the peers that the version removes.
+        // Send the new version to all connected peers before the list of peers is updated, so that removed peers receive it too.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.send_configuration(turn, node);
@@ -224,9 +229,9 @@ impl Replica {
 
     /// The node numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.
     fn reused_numbers(&self, before: &Topology) -> Vec<NodeId> {
-        // If this node skipped versions, the node that reuses the number may already be leaving.
+        // Check the old topology too: if this node skipped versions, the node that reuses the number may already be leaving.
         let takes_part = |it: NodeId| self.topology.has(it) || self.established().has(it);
-        // A node that is still leaving, or stays after a rollback, is still a peer.
+        // A number that still belongs to a peer is not reused. That peer is still leaving, or stays because the move was rolled back.
         let is_reused =
             |it: &NodeId| *it != self.me.node && takes_part(*it) && !self.peers.contains_key(it);
         before.former.keys().copied().filter(is_reused).collect()

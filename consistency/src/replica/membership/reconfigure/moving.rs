@@ -1,5 +1,5 @@
-//! One node's part in a move: its role for each shard, completing a stage, and deleting the shards that it no longer
-//! holds.
+//! One node's part in a *move* (rebalancing): its role for each shard, completing a stage, and deleting the shards that
+//! it no longer holds. `reconfigure.rs` explains the stages.
 //!
 //! A node records each completed stage durably and reports it in heartbeats. A configuration voter that has this report
 //! from all nodes proposes the next stage (`chain.rs`).
@@ -193,7 +193,7 @@ impl Replica {
         self.moves().under_way.as_ref().map(|it| it.stage)
     }
 
-    /// See [`established`].
+    /// The topology whose nodes decide versions and agree on the time. During a move, this is the old topology.
     pub(crate) fn established(&self) -> &Topology {
         established(&self.topology, self.membership.configuration.as_ref())
     }
@@ -341,9 +341,9 @@ impl Replica {
         }
     }
 
-    /// Handles the rollback of a move in which seals may have shortened logs. After the rollback, a peer may be its region's only replica,
-    /// which cannot retract the log positions that it has reported. If this node has not reached those positions, the peer must report all
-    /// its positions again.
+    /// Handles the rollback of a move in which seals may have shortened logs, so that log positions that a peer reported may no longer
+    /// exist. After the rollback, the peer may be its region's only replica, and lower positions from such a replica are ignored. If this
+    /// node has not reached the reported positions, it therefore discards them, and the peer reports all its positions again.
     fn forget_stated_in_move(&mut self, before: &Moves) {
         let taken_back = before
             .under_way
@@ -369,7 +369,8 @@ impl Replica {
         let is_new = !self.established().has(me) && self.stage() == Some(Stage::Learning);
         let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
-            // The log positions and data received so far were for other shards, or came from nodes that had missed the same stages.
+            // Another store of this node completed the stage, so this store has lost data. Restart any recovery from the beginning: the log
+            // positions and data received so far were for other shards, or came from nodes that had missed the same stages.
             self.forget_closed_timestamps(turn);
             self.membership.loss = None;
             self.lose_data(turn);
@@ -437,7 +438,8 @@ impl Replica {
             peer.share(shared.map(|(shard, _)| *shard).collect());
         }
         self.reset_tally(&changed);
-        // Peers may now need rosters that they ignored earlier, and this node may be the only one that knows those rosters.
+        // Send the rosters (`roster.rs`) again. A peer that has gained a shard may need rosters that it ignored earlier, and this node may
+        // be the only one that knows them.
         self.resend_rosters();
         self.keep_rosters_of(&changed);
         self.follow_writers(turn, &changed);
@@ -589,8 +591,9 @@ impl Replica {
         if returns {
             self.place_shards(turn);
             self.begin_stage(turn);
-            // This node ignored the log positions that peers reported for a shard during its deletion. A new replica receives them again in
-            // the next stage, but a node restored from an old disk image may get the shard back after the last stage.
+            // This node ignored the log positions that peers reported for a shard during its deletion, so a recovering node makes the peers
+            // report them again. A new replica receives them in the next stage anyway, but a node restored from an old disk image may get
+            // the shard back after the last stage.
             if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
                 self.forget_closed_timestamps(turn);
             }

@@ -65,8 +65,8 @@ enum RecoveryPhase {
     #[default]
     Unplanned,
     Rows,
-    /// Waits until this time, which is later than every write of the lost store. Epochs are clock values, so the node can then recognize
-    /// the epochs that began after the loss.
+    /// Waits until the clock passes this time, which is later than every write of the lost store. Shard epochs are clock values, so the
+    /// node can then recognize the epochs that began after the loss.
     Clock(Hlc),
     /// Deletes the votes in the local store, which may be for rows that other replicas have garbage-collected. The map has the key that the
     /// deletion has reached in each shard.
@@ -112,7 +112,8 @@ impl Membership {
         });
     }
 
-    /// Restarts the requests of a recovery, because roles have changed or shards were added. Visible shards stay visible.
+    /// Restarts the requests of a recovery, because roles have changed or shards were added. Shards that are no longer hidden are not
+    /// hidden again.
     pub(in crate::replica::membership) fn restart_recovery_requests(&mut self) {
         if let Some(loss) = &mut self.loss {
             (loss.part, loss.fetches) = Default::default();
@@ -126,7 +127,8 @@ impl Membership {
         }
     }
 
-    /// The ballot below which this node has forgotten seals. `None` unless it is recovering votes.
+    /// The ballot below which this node may have forgotten the log entries and seals that it accepted. `None` unless it is recovering
+    /// votes.
     pub(in crate::replica::membership) fn blank_below(&self) -> Option<Ballot> {
         self.vote_recovery().map(|it| it.blank_below)
     }
@@ -167,7 +169,8 @@ impl Replica {
         }
     }
 
-    /// Whether a peer has all rows. A peer that is voting now has lost no data, even if it was not yet voting when it sent its rows.
+    /// Whether the rows that a peer sends are complete: it is voting, and it has not missed a stage of a rebalancing. A peer that is voting
+    /// now has lost no data, even if it was not yet voting when it sent its rows.
     pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
         self.peers.get(&node).is_some_and(|it| it.votes)
@@ -228,7 +231,8 @@ impl Replica {
         };
         let may_vote = matches!(obstacle, Obstacle::Fetching | Obstacle::Silent(_));
         if may_vote {
-            // Damage alone only stops the node from voting. Its shards are not hidden until recovery can proceed.
+            // A node that found a damaged record has so far only stopped voting. Now that nothing rules out recovery, start it, which also
+            // hides the node's shards. This does nothing if recovery is already running.
             self.lose_data(turn);
         }
         self.fetch_rows(turn);
@@ -302,7 +306,8 @@ impl Replica {
         }
     }
 
-    /// Continues [`RecoveryPhase::Slots`]. Returns the phase's timestamp once all slots are deleted.
+    /// Deletes the next batch of this store's own votes (its *slots*). Returns the timestamp in [`RecoveryPhase::Slots`] once all of them
+    /// are deleted.
     fn drop_own_slots(&mut self, turn: &mut Turn<'_>) -> Option<Hlc> {
         let RecoveryPhase::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part
         else {

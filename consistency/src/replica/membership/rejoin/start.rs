@@ -139,7 +139,7 @@ pub(crate) struct DeferredRequests {
 /// The state that is loaded when a store is opened.
 pub(crate) struct StoredState {
     pub(crate) clock: Hlc,
-    /// The agreed time when `clock` was reserved.
+    /// The agreed time at the moment when `clock` was stored.
     pub(crate) agreed: Hlc,
     /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
@@ -161,7 +161,7 @@ impl StoredState {
         self.lost || (opened.lost && !readmitted)
     }
 
-    /// Resumes the clock from its reserved time, regardless of the machine's clock.
+    /// Resumes the clock from the upper bound that the previous start stored, regardless of the machine's clock.
     pub(crate) fn resumed_clock(&self, rules: Rules) -> Clock {
         if rules.broken(Mutant::ClockNotReserved) {
             return Clock::resume(Hlc::ZERO);
@@ -305,8 +305,8 @@ impl Replica {
         self.begin_stage(turn);
     }
 
-    /// The store sequence that peers must remember for this store. It is at least 1, because peers must always remember that a store is not
-    /// empty.
+    /// The store sequence that peers must remember for this store until they have confirmed it. It is at least 1, so that peers can detect
+    /// it if the node later restarts with an empty store.
     fn sequence_to_remember(&self) -> u64 {
         self.membership.opened_sequence.max(1)
     }
@@ -363,7 +363,8 @@ impl Replica {
                 lost,
             },
         );
-        // The peer may have ignored a version while it waited for this response.
+        // Send the configuration too. A node ignores a version with new keyspaces until the sender has answered its startup check
+        // (`reconfigure/configured.rs`).
         self.send_configuration(turn, from);
     }
 
@@ -389,8 +390,8 @@ impl Replica {
         }
     }
 
-    /// Repeats overdue startup checks. A check is normally repeated with the next scheduled heartbeat. That heartbeat never becomes due if
-    /// this node constantly sends the peer heartbeats as replies.
+    /// Repeats overdue startup checks. A check is normally repeated when the peer's next scheduled heartbeat is due. However, each
+    /// heartbeat that this node sends as a reply postpones the scheduled one, so constant replies would prevent the repetition.
     pub(crate) fn repeat_startup_checks(&mut self, turn: &mut Turn<'_>) {
         let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
@@ -418,8 +419,8 @@ impl Replica {
         if seen > self.membership.opened_sequence || seen_start > self.me.start {
             self.lose_data(turn);
             if seen_start > self.me.start {
-                // Peers drop messages from a start that is older than one they know. The raised start number is not stored, because the
-                // next start gets the same response.
+                // Raise this start's number, because peers drop messages from a start that is older than one they know. The raised number
+                // is not stored, because the next start gets the same response and raises its own number.
                 self.me.start = seen_start.saturating_add(1 + self.random.next() % START_STEP_MAX);
             }
             return;
@@ -479,7 +480,8 @@ impl Replica {
             let mut wider = self
                 .all_voters()
                 .filter(|it| it.regions().len() > voters.regions().len());
-            // A wider quorum cannot confirm an empty store: the shard's data would be gone, unless the shard is only moving to this node.
+            // A wider quorum must not confirm an empty store on a voter of the shard, because the shard's data may be gone. An empty store
+            // is expected on a node that is not a voter yet, because the shard is only moving to it.
             (self.membership.opened_sequence > 1 || !voters.contains(me))
                 && voters.nodes().all(has_told)
                 && wider.any(|it| it.reached(sure))
@@ -491,8 +493,8 @@ impl Replica {
         {
             return;
         }
-        // If this node is a quorum on its own, only read-only replicas know of its writes. Wait for their responses until the deadline for
-        // deferred writes.
+        // If this node alone is a quorum of a shard, no other voter can confirm its store, and only read-only replicas know of its writes.
+        // Wait for their responses, but no longer than deferred writes wait.
         let is_unheard = |it: &Placement| {
             it.servers().reached(|n| n == me) && !it.readers().nodes().all(has_told)
         };
@@ -510,7 +512,8 @@ impl Replica {
             // Start new logs. This store or the previous start may have lost the end of a log, and no peer could have detected that.
             self.open_origin(turn);
         }
-        // The node may have removed log entries or may vouch for a writer, and peers accept such reports only from a voting node.
+        // Report the log positions again. This node may have removed log entries or may vouch for a writer (`sessions/vouching.rs`), and
+        // peers ignored such reports while it was not voting.
         self.announce_all_logs_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);

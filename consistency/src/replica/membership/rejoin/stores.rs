@@ -45,9 +45,9 @@ use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
-/// The stored marker for late writes in the previous store that still have to be merged.
+/// The stored value that means that the late writes (`stores/late.rs`) in the previous store still have to be merged.
 const AWAITED: u64 = 1;
-/// The stored marker for late writes that have been merged.
+/// The stored value that means that the late writes have been merged.
 const MERGED: u64 = 2;
 
 /// The status of the late writes in this node's previous store.
@@ -66,12 +66,14 @@ enum LateWrites {
 pub(crate) struct EvictionState {
     /// The evictions in the configuration, and those that remain to be proposed. They are carried over to a new store.
     pub(in crate::replica::membership) known: Evictions,
-    /// Whether this store replaced an intact store after an eviction. If so, it has forgotten nothing that its region relies on.
+    /// Whether this store replaced an outdated store that had lost no data. If so, the node has kept the records on which the other
+    /// replicas of its region rely (see `outliving`).
     pub(crate) remembers: bool,
     late: LateWrites,
 }
 
-/// The `meta` records with which a node's new store starts after an eviction. They include the old store's rosters and evictions.
+/// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its rosters
+/// (`roster.rs`).
 ///
 /// # Errors
 /// [`Damaged`] if the old store is damaged.
@@ -133,8 +135,8 @@ impl Replica {
         self.membership.evicted.known.renewed(node)
     }
 
-    /// The eviction fields of a heartbeat: the eviction after which this store was created, the settled nodes (`stores/settled.rs`), and
-    /// the undecided evictions of format 1.
+    /// The eviction fields of a heartbeat: the eviction after which this store was created, the evicted nodes whose entries have reached
+    /// all replicas (`stores/settled.rs`), and the evictions of stored format 1 that the configuration does not record.
     pub(crate) fn heartbeat_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
@@ -148,7 +150,8 @@ impl Replica {
     }
 
     /// Whether this store was created after an eviction, and the configuration does not record that yet. The node does not recover votes
-    /// until then. A peer that knows only the configuration would consider the node evicted, and would not request its votes.
+    /// until the configuration records it. Otherwise, a peer that knows only the configuration would still consider the node evicted, and
+    /// would not request its votes.
     pub(super) fn awaits_renewal(&self) -> bool {
         let me = self.me.node;
         let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
@@ -200,7 +203,8 @@ impl Replica {
         nodes.filter(|node| self.is_outdated(*node)).collect()
     }
 
-    /// Whether a node still has all the state that its region relies on, although it is `Lost` or must replace its store.
+    /// Whether a node that is `Lost` or outdated still knows where its region's logs end. This is the case if its store is outdated but
+    /// intact, or if its store replaced such a store.
     pub(crate) fn remembers(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match node == self.me.node {
@@ -209,7 +213,8 @@ impl Replica {
         }
     }
 
-    /// Whether to reject a message because it comes from an outdated store. A chosen version is valid from any sender.
+    /// Whether to reject a message because it comes from an outdated store. Heartbeats, startup checks and chosen configuration versions
+    /// are accepted from any sender.
     pub(crate) fn is_refused(&self, from: NodeId, message: &Message) -> bool {
         let harmless = matches!(
             message,
@@ -242,7 +247,8 @@ impl Replica {
 
     pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
         if self.renewed(node) < at {
-            // The node's outdated store may have vouched for a writer based on entries that are now gone.
+            // Discard the node's earlier reports. Its outdated store may have vouched for a writer (`sessions/vouching.rs`) on the basis of
+            // entries that are now gone.
             self.forget_stated(node);
         }
         self.membership.evicted.known.renewed.insert(node, at);

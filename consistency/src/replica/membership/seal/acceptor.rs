@@ -1,7 +1,8 @@
 //! The acceptor's side of a seal: promising a ballot, accepting ends, and applying a chosen seal.
 //!
 //! A replica accepts ends only when it has the entries up to them. It can append missing entries to those that it
-//! already has, because all tails accepted since the writer's last term are prefixes of the same logs.
+//! already has, because all tails accepted since the writer's last term are prefixes of the same logs. `seal.rs`
+//! defines the terms *ends*, *tail*, *term* and *blank*.
 
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
@@ -38,7 +39,8 @@ impl Replica {
             return;
         }
         if from == writer {
-            // A writer that has lost data counts as dead. Give it time to finish its own seal.
+            // The writer is sealing its own logs. If it has lost data, it counts as dead, so this node would start a competing seal. Pause
+            // this node's attempts to let the writer finish.
             self.membership.pause_seals(writer, turn.now.monotonic);
         }
         let (mut promised, mut refused) = (Vec::new(), Vec::new());
@@ -99,13 +101,14 @@ impl Replica {
                 let first = theirs.end(origin).saturating_add(1);
                 if first <= end && room > 0 {
                     match read_run(turn, tail.shard, origin, first..=end, &mut room) {
-                        // Truncated entries are committed, and arrive with a copy of the shard's rows.
+                        // The result is empty if the entries are truncated. They are then committed, and the peer gets their effects with a
+                        // copy of the shard's rows.
                         Ok(run) => tail.runs.extend((!run.entries.is_empty()).then_some(run)),
                         Err(damage) => drop(self.handle_damage(turn, damage)),
                     }
                 }
             }
-            // The peer requests a tail again if its entries did not fit.
+            // Include the tail even without entries if the message is full, so that the peer requests them again.
             if !tail.runs.is_empty() || room == 0 {
                 tails.push(tail);
             }

@@ -4,6 +4,8 @@
 //! The proposer is a neighbour or the writer itself. A writer accepts its own ballot last, when its acceptance
 //! completes the majority, and writes nothing under that ballot earlier. Any ends that are ever chosen are therefore a
 //! prefix of the writer's logs.
+//!
+//! `seal.rs` explains the protocol, and defines the terms *ends*, *tail*, *term*, *neighbour* and *blank*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +43,7 @@ enum SealPhase {
     Promises,
     /// The ends are selected, and the proposer is fetching the entries up to them.
     Entries,
-    /// The replicas that have accepted.
+    /// The accept requests are sent. The set has the replicas that have accepted.
     Acceptances(BTreeSet<NodeId>),
 }
 
@@ -122,8 +124,9 @@ impl Replica {
         }
     }
 
-    /// Starts an attempt. If the proposer is a neighbour, it promises last, so that no replica rejects entries while the others can still
-    /// hear the writer. If the proposer is the writer, it promises first, and commits nothing from then on.
+    /// Starts an attempt. If the proposer is a neighbour, it promises last, once enough other replicas have promised. A proposer that alone
+    /// cannot hear the writer therefore keeps accepting the writer's entries. If the proposer is the writer, it promises first, and commits
+    /// nothing from then on.
     pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
@@ -172,7 +175,8 @@ impl Replica {
             Some(is_blank) => !is_blank || self.rules.broken(Mutant::BlankCounts),
             None => !self.is_blank(shard, writer),
         };
-        // A writer that has left the replica set is in none of its quorums, but still knows which entries it has committed.
+        // A writer that seals its own logs always needs its own promise. Even if it has left the replica set and is in none of its quorums,
+        // it knows which entries it has committed.
         let lacks_own = writer == self.me.node && !promised.contains_key(&writer);
         let committers = self.committers(shard);
         !lacks_own && committers.is_some_and(|it| it.are_covered(answered, remembers))

@@ -1,4 +1,5 @@
-//! Handles the *rest*: the entries that a writer logged beyond the sealed ends of its term.
+//! Handles the *rest*: the uncommitted entries that a writer logged beyond the positions at which a seal (`seal.rs`)
+//! ended its logs.
 //!
 //! These entries were never acknowledged or visible to reads, and their clients may still be waiting. The writer
 //! appends them again with new timestamps. A writer that has lost data abandons them instead.
@@ -63,8 +64,8 @@ impl Replica {
         self.eventual.recent_mut().moved(self.me.region, &places);
     }
 
-    /// Abandons the uncommitted entries that this node logged before it knew of its data loss. Copies on a neighbour still count, up to the
-    /// sealed end of the log.
+    /// Abandons the uncommitted entries that this node logged before it knew of its data loss, and fails their requests. An entry can still
+    /// take effect if another replica in the region has a copy and a seal includes it.
     pub(crate) fn abandon_rest(&mut self, turn: &mut Turn<'_>) {
         let shards = self.shards.iter();
         let open = shards.filter(|(_, held)| !held.uncommitted.is_empty());

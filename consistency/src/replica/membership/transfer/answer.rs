@@ -1,4 +1,6 @@
 //! The holder's side of a shard transfer: decides whether it can respond to a `Fetch` yet, and builds the `Page`.
+//!
+//! A *holder* is a node that stores the shard. `transfer.rs` explains the protocol.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +40,7 @@ impl Replica {
         }
         let mut page = Page::empty(shard, fetch.round, self.epoch_of(shard)?);
         if let Need::Votes(Rejoin { epoch, .. }) = fetch.need {
-            // From now on, no vote of the requester's lost store counts.
+            // The requester has lost its data. Mark its earlier stores as outdated, so that none of their votes count from now on.
             self.outdate_earlier_stores(turn, from, epoch.n);
             if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
                 self.adopt_epoch(turn, shard, epoch);
@@ -87,7 +89,8 @@ impl Replica {
             }
             let vote = self.voted(turn, row, ballot, value, fetch.votes);
             page.votes.push(vote);
-            // A value's request IDs can be stored after the records that were read, so they need a limit of their own.
+            // Limit the size of the request IDs separately. They are stored in records of their own, which can lie beyond the records that
+            // `read_page` counted.
             if id_bytes > room {
                 next = Some(slot);
                 break;
@@ -103,7 +106,8 @@ impl Replica {
                 page.logs = self.logged_in(shard);
                 (page.statements, page.seen) = self.report_absent_nodes(turn, shard);
             }
-            // Omit uncommitted entries, which may be waiting for the requester's own vote.
+            // List only applied entries. An uncommitted entry may need the requester's own acknowledgement to commit, so the requester must
+            // not wait for it.
             Need::Rows => {
                 let applied = self.prefixes(shard).into_iter();
                 page.logs = applied.map(|it| (it.origin, it.seq)).collect();
@@ -123,7 +127,7 @@ impl Replica {
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
         if self.is_near(node) && self.committers(shard).is_some() {
-            // A seal attempt in progress may have counted a vote of the lost store.
+            // Abandon this node's attempts to seal logs of the shard, because they may have counted a vote of the lost store.
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
@@ -139,8 +143,9 @@ impl Replica {
         })
     }
 
-    /// The local positions of a node's logs, including logs that the node only announced. If both nodes share a roster, also returns the
-    /// possibly uncommitted entries after `theirs`, because no other request fetches those.
+    /// This node's positions in the logs of `node`, with position 0 for a log that `node` only announced. If the two nodes are in one
+    /// region that uses rosters (`roster.rs`), also returns the possibly uncommitted entries after the positions `theirs`, because no other
+    /// request fetches those.
     fn logs_of(
         &self,
         turn: &Turn<'_>,

@@ -112,7 +112,8 @@ impl Replica {
                 && !self.is_outdated(*node)
                 && exhausted.is_none_or(|it| !it.contains(node))
         };
-        // Like the rows, the history is sent to a new region only once.
+        // In a region that is new to the shard, one replica copies the history from another region, as it does the rows. The region's other
+        // replicas copy from that replica.
         if let Some(first) = self.first_to_copy(shard).filter(is_source) {
             return vec![first];
         }
@@ -138,7 +139,8 @@ impl Replica {
         let Some((_, peer)) = nearest.filter(|_| !is_throttled) else {
             return;
         };
-        // On a slow link, the reply to the previous request may still arrive.
+        // Keep the request ID (`round`) when repeating a request to the same peer. On a slow link, the reply to the previous request may
+        // still arrive.
         let round = match previous.filter(|it| it.peer == peer) {
             Some(previous) => previous.round,
             None => self.fresh_round(),

@@ -16,6 +16,9 @@
 //!
 //! The rows of one partition key are sent in one page if they fit, so that a concurrent read does not see part of an
 //! atomic write (`eventual/atomic.rs`).
+//!
+//! A replica's `retired` watermark is the time up to which it has collected tombstones (`maintenance/tombstones.rs`).
+//! Each page carries the sender's watermark. A row that is older than that and is missing from the page was deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -109,7 +112,8 @@ impl Replica {
         }
         match (self.entries_beyond(turn, shard, &have), after) {
             (Err(damage), _) => drop(self.handle_damage(turn, damage)),
-            // A rolled-back store has forgotten which entries it had truncated.
+            // Send rows if requested entries are missing from the store although the log positions list them. This happens if the store was
+            // rolled back and has forgotten that it truncated them.
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
                 self.send_page_of_rows(turn, from, shard, after)
             }
@@ -194,7 +198,8 @@ impl Replica {
         };
         let expected = held.copy.as_ref().map(|progress| &progress.after);
         if expected.unwrap_or(&Bytes::new()) != &page.after || page.retired < held.watermarks.gone {
-            // Another peer's page arrived first, or the sender read this page while it still had data that was garbage-collected here.
+            // Ignore the page. Either another peer's page arrived first, or the sender read this page while it still had data that was
+            // garbage-collected here.
             return;
         }
         let news = page.retired > held.watermarks.retired;
@@ -218,14 +223,16 @@ impl Replica {
         progress.retired = progress.retired.min(page.retired);
         let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
         if unfinished.as_ref() == Some(&page.after) || !self.join_page(turn, &page) {
-            // The cause is unreadable local rows, a newer format, or damage in transit. An immediate retry would not help.
+            // The page could not be merged, because of unreadable local rows, a newer format, or damage in transit. An immediate retry
+            // would not help.
             return turn.note(Note::DamageMet);
         }
         if let Some((last, _)) = page.rows.last() {
             progress.after = last.as_bytes().clone();
         }
         if page.more || unfinished.is_some() {
-            // The rows after an unfinished deletion are sent again, which is safe because merging is idempotent.
+            // If `delete_forgotten` stopped early, request the next page from the key that it reached. Some rows are then sent again, which
+            // is safe because merging is idempotent.
             progress.after = unfinished.unwrap_or(progress.after);
             turn.store(Family::Meta, layout::snapshot(shard), &progress);
             self.keep_progress(shard, progress);
@@ -237,7 +244,8 @@ impl Replica {
         let before = self.applied_in(shard);
         self.reach_ends(turn, shard, &progress.ends);
         self.progressed(turn, shard);
-        // If the copy brought nothing, repeating it would not help. The next anti-entropy exchange tries again.
+        // Pull from the same peer again only if the copy advanced a log position. Otherwise, repeating it would not help, so try the other
+        // peers.
         match self.applied_in(shard) > before {
             true => self.pull(turn, from, shard, purpose),
             false => self.pull_from_other_peers(turn, shard),
@@ -265,8 +273,9 @@ impl Replica {
         true
     }
 
-    /// Whether the copy in progress has passed a row, and its senders had applied all writes up to `written`. If so, a write from that time
-    /// must not be applied again: its tombstone may have been collected, and no later page would remove the row.
+    /// Whether the copy in progress has already covered a row's key, and its senders had applied all writes up to `written`. If so, a write
+    /// from that time must not be applied again: the row may have been deleted and its tombstone collected, and no later page would remove
+    /// the row.
     pub(crate) fn copy_has_settled(&self, row: &Row, written: Hlc) -> bool {
         let copy = self
             .shards
@@ -308,8 +317,8 @@ impl Replica {
         }
     }
 
-    /// Deletes the local rows in a page's range that its sender has garbage-collected. Millions of such rows may be between two rows of the
-    /// page, so the scan can stop early. It then returns the last key that it examined.
+    /// Deletes the local rows in a page's key range that the sender has deleted and garbage-collected. There may be millions of such rows
+    /// between two rows of the page, so the scan can stop early. It then returns the last key that it examined.
     fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
         let (from, end) = range_after(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);
@@ -336,7 +345,7 @@ impl Replica {
             ControlFlow::Continue(())
         });
         if let Err(damage) = scanned {
-            // A damaged row ends the scan, and more rows to delete may follow it.
+            // A damaged row ends the scan. Report the scan as unfinished, because more rows to delete may follow that row.
             is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
             last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
             self.handle_damage(turn, damage);

@@ -1,4 +1,5 @@
-//! Determines what a node must copy in the current stage of a move, and limits the rate of the first copy.
+//! Determines what a node must copy in the current stage of a *move* (rebalancing), and limits the rate of the first
+//! copy. A *holder* is a node that stores the shard.
 //!
 //! - In `learning`, a new replica copies the rows and logs of the old replicas.
 //! - In `joint`, every voter of the new replica set, including those that stay, also copies the accepted values of the
@@ -27,8 +28,8 @@ use crate::version::Ballot;
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(super) fetches: Fetches,
-    /// Rows whose copied votes could not be adopted. Each is proposed again until this node has accepted at least the given ballot. The
-    /// duration is the earliest time for the proposal.
+    /// The rows for which another holder sent an accepted value that this node could not simply adopt (`votes.rs`). Each row is proposed
+    /// again until this node has accepted at least the given ballot. The duration is the earliest time for the proposal.
     pub(super) proposed: BTreeMap<Row, (Ballot, Duration)>,
     /// The time at which the bytes copied so far would have arrived at the move's rate limit.
     copied_until: Duration,
@@ -132,8 +133,9 @@ impl Replica {
 
     /// Selects the `waiting` shards to request now, given the shards that have an `open` request.
     ///
-    /// A new replica responds only when its own copy of the shard is complete. Requests to such replicas must not block the other
-    /// requests, or the replicas of a new region would wait for each other forever.
+    /// A new replica responds only when its own copy of the shard is complete. If requests to such replicas have used up the limit on open
+    /// requests, shards that are copied directly from old replicas may exceed it. Otherwise the replicas of a new region would wait for
+    /// each other forever.
     pub(super) fn select_transfers<'a>(
         &self,
         open: impl ExactSizeIterator<Item = &'a ShardId>,

@@ -1,12 +1,13 @@
-//! Adopts the accepted values of other holders during a shard transfer.
+//! Adopts the *votes* of a shard's other replicas, that is, the values that they have accepted, during a shard
+//! transfer.
 //!
 //! A node stores a copied value as if it had accepted that value itself. There are two cases in which a voting node
 //! must run a new proposal for the row:
 //!
 //! - The node has promised a higher ballot. It must not accept the value, because a read could then mistake it for a
 //!   chosen value.
-//! - The move has an absent node, and the value is not known to be chosen. The absent node may have accepted a higher
-//!   ballot.
+//! - A rebalancing continues without an absent node, and the value is not known to be chosen. The absent node may have
+//!   accepted a higher ballot.
 //!
 //! Promises are not copied. A proposal from an earlier stage or epoch can no longer be accepted anyway.
 //!
@@ -69,7 +70,8 @@ impl Replica {
         Ok(Some(taken))
     }
 
-    /// Whether an absent node may have accepted a value under a higher ballot, without knowing the value of `ballot`.
+    /// Whether a node that the rebalancing continues without may have accepted a different value under a ballot above `ballot`. That is
+    /// ruled out only if the local row shows that `ballot` or a later ballot was chosen.
     fn may_be_outbid(&self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> bool {
         let chosen = || self.record(turn, row).ok().flatten().map(|it| it.chosen);
         !self.moves().absences.absent.is_empty()
@@ -119,8 +121,8 @@ impl Replica {
         }
     }
 
-    /// Whether all holders of a shard have sent their last page, which contains the watermark. A proposal that finds no value for a row
-    /// needs that watermark as its starting point.
+    /// Whether all replicas of a shard have sent their last page, which contains the watermark that replaces the votes on garbage-collected
+    /// rows. A proposal that finds no value for a row needs that watermark as its starting point.
     fn has_watermarks(&self, shard: ShardId) -> bool {
         !self.membership.transfers.fetches.lacks(shard)
             || self.rules.broken(Mutant::LearnerProposes)
@@ -149,7 +151,8 @@ impl Replica {
     }
 }
 
-/// A digest of the entire state, because two replicas that accepted the same ballot must have the same value.
+/// The digest that is sent instead of a value's state. It covers the entire state, because two replicas that accepted the same ballot must
+/// have exactly the same value.
 fn digest_of(state: &State) -> u128 {
     xxhash_rust::xxh3::xxh3_128(&state.to_record())
 }

@@ -101,7 +101,7 @@ fn each_node_uses_its_own_clock_without_a_majority() {
     for ahead in (0..20).map(|second| second * 100) {
         assert_eq!(clocks.run(1, |node| node as i64 * ahead), [0, ahead]);
     }
-    // But a node does not follow a jump of its clock.
+    // A gradual drift is followed, but node 1 ignores a sudden jump of its clock by an hour.
     let gone = clocks.run(5, |node| node as i64 * HOUR);
     assert!(gone[0] == 0 && gone[1] < 2000, "{gone:?}");
 }
@@ -153,7 +153,7 @@ fn exchange(nodes: &mut [Time], pair: [(usize, Now); 2]) {
     }
 }
 
-/// The error of the time that a node uses. Its monotonic clock has the correct time.
+/// The difference in milliseconds between the time that a node uses and the correct time. The node's monotonic clock must be correct.
 fn wrong_by(time: &mut Time, now: Now) -> i64 {
     offset(time.step_time(now).0) - WALL_MS as i64
 }

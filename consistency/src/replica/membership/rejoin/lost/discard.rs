@@ -1,4 +1,5 @@
-//! Limits a data loss to the shards that a damaged file held. The caller runs this on a store before it opens the replica.
+//! Limits a data loss to the shards that a damaged file held. The process that hosts the replica applies a `Discard` to
+//! the store before it opens the replica.
 //!
 //! A shard that has lost some records is useless, because its log positions claim writes that its rows lack. The node therefore
 //! deletes all records of that shard, and recovers as after any loss. The shard is then copied from a peer. The other shards keep their
@@ -95,7 +96,8 @@ impl Discard {
             ];
             writes.extend(keys.map(|key| write(key(*shard), None)));
         }
-        // Without this record, a shard's change history begins at the applied positions.
+        // Delete the record of where each shard's change history begins, because its log entries are gone. The history then begins at the
+        // applied positions.
         let histories = self.shards.iter().chain(&self.logs);
         writes.extend(histories.map(|shard| write(layout::history(*shard), None)));
         let was_lost = reader.get(Family::Meta, layout::LOST)?.is_some()

@@ -19,7 +19,8 @@ impl Replica {
     /// The time range in which this node may have lost writes. `None` if each of its shards has another replica in this region.
     pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.vote_recovery_mut()?);
-        // A shard without other replicas is unrecoverable and serves no session, so it needs no gap.
+        // Only a shard of which this node is the region's sole writer can have lost writes. A shard without any other replica is excluded:
+        // it is unrecoverable and serves no session, so it needs no gap.
         let is_alone = |held: &Shard| {
             held.placement.writers().contains(me)
                 && held.holders().nodes().any(|it| it != me)
@@ -51,7 +52,8 @@ impl Replica {
         };
         let is_recorded = known.gaps.get(&me).is_some_and(|it| it.contains(&gap));
         if !is_recorded && !self.membership.deciding.has_proposal() {
-            // A session's loss mark relies on gaps entering the configuration in the order of their ends.
+            // Make this gap end after all recorded gaps. A session token stores only the end of the newest gap that it was checked against
+            // (`sessions/losses.rs`), so gaps must enter the configuration in the order of their ends.
             let to = gap.to.max(Hlc(self.newest_gap_end().0 + 1));
             let gap = Gap { to, ..gap };
             if let Some(votes) = self.membership.vote_recovery_mut() {
@@ -65,7 +67,8 @@ impl Replica {
 
 /// Applying recorded gaps, and checking sessions against them.
 impl Replica {
-    /// Stops waiting for the log positions that a node reported before its loss. That node then reports all its positions again.
+    /// For each node that has a new gap in the configuration `now`, stops waiting for the log positions that the node reported before its
+    /// loss. That node then reports all its positions again.
     pub(crate) fn follow_gaps(&mut self, before: Option<&Configuration>, now: &Configuration) {
         for (node, gaps) in &now.gaps {
             if before.and_then(|it| it.gaps.get(node)) != Some(gaps) {
@@ -100,7 +103,7 @@ impl Replica {
         self.gaps().map(|it| it.1.to).max().unwrap_or(Hlc::ZERO)
     }
 
-    /// Whether a node is a replica of a shard, or has left the cluster.
+    /// Whether a node may have written to a shard: it is one of the shard's replicas, or it has left the cluster.
     pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
         held.holders().contains(node) || !self.topology.has(node)
     }
@@ -113,7 +116,8 @@ impl Replica {
             .collect()
     }
 
-    /// Whether a write to a shard at this time may be lost. Any node may have held the shard before rebalancing.
+    /// Whether a write to a shard at this time may be lost. The gaps of all nodes count, because any node may have held the shard before a
+    /// rebalancing.
     pub(crate) fn may_be_lost(&self, held: &Shard, hlc: Hlc) -> bool {
         let mut gaps = self.gaps();
         let only_holders = self.rules.broken(Mutant::FormerWriterLossNotRestored);

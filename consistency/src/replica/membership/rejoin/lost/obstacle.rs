@@ -65,10 +65,12 @@ impl Replica {
 
     /// Restarts vote recovery after a peer has also lost its data.
     ///
-    /// The peer may have sent this node votes that no other node has. The peer is readmitted without querying this node, so it could
-    /// recover a value with a lower ballot, which would then appear to be chosen.
+    /// The peer may have sent this node a vote that no other node has now. The peer is readmitted without querying this node, so it could
+    /// recover a value with a lower ballot, which would then appear to be chosen. The restart discards the votes that this node has copied
+    /// so far.
     ///
-    /// Recovery is not restarted if this node needs that peer's votes. In that case the peer waits for this node.
+    /// Recovery is not restarted if too many replicas have lost data to recover without that peer's votes. In that case the peer waits for
+    /// this node.
     pub(crate) fn drop_votes_of_lost(&mut self) {
         if self.is_recovering_votes()
             && self.too_many_lost_except(|_, _| false).is_none()
@@ -87,7 +89,8 @@ impl Replica {
         let forgot =
             |node, peer: &Peer| (peer.lost || self.is_outdated(node)) && !has_told(node, peer);
         let lost = |node| node == me || self.peers.get(&node).is_some_and(|it| forgot(node, it));
-        // A force-removed node will never respond. That matters if this node has committed entries together with it.
+        // `forgetful` selects the nodes that can no longer tell where this region's logs end. A force-removed node counts too if it shares
+        // the shard with this node, because the two may have committed entries together and it will never respond.
         let forgetful = |voters: &Voters, node| {
             lost(node)
                 && (!self.remembers(node) || (self.moves().gives_up(node) && voters.contains(me)))
@@ -101,7 +104,7 @@ impl Replica {
         Some(voters.nodes().filter(|node| lost(*node)).collect())
     }
 
-    /// Whether a version force-removes nodes whose votes a recovering node still needs.
+    /// Whether the configuration `next` force-removes nodes whose votes a recovering node still needs.
     pub(crate) fn strands_lost(&self, next: &Configuration) -> bool {
         let is_lost = |node| {
             let peer = self.peers.get(&node);
@@ -121,8 +124,9 @@ impl Replica {
         })
     }
 
-    /// Whether a peer has votes that this node still needs. A peer that has lost data may hold votes of this node's lost store until it has
-    /// heard of the loss. The peer has heard of the loss only if it has echoed a heartbeat that this node sent after detecting the loss.
+    /// Whether a peer has votes that this node still needs. A peer that has lost its own data is skipped only after it has heard of this
+    /// node's loss, because until then it may hold votes that it copied from this node's lost store. The peer has heard of the loss once it
+    /// has acknowledged (*echoed*) a heartbeat that this node sent after detecting the loss.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
         let loss = self.membership.loss.as_ref();
         let untold = loss

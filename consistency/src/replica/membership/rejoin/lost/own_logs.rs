@@ -16,7 +16,8 @@ use crate::replica::{Replica, Standing};
 use crate::version::Origin;
 
 impl Replica {
-    /// Adopts a voter's data about this node's lost store. Returns whether this node has all the entries that the voter listed.
+    /// Applies a voter's report of what survives of this node's lost store. Returns whether this node now has its own logs up to the
+    /// positions that the voter listed.
     pub(crate) fn adopt_remains(
         &mut self,
         turn: &mut Turn<'_>,
@@ -75,8 +76,8 @@ impl Replica {
                 self.adopt_epoch(turn, *shard, told.epoch);
             }
         }
-        // Continue the store sequence above any value that the lost store can have reached. Peers know this bound from the vote requests,
-        // so they recognize the old disk as outdated if it returns.
+        // Continue the store sequence above any value that the lost store can have reached. The new shard epochs are such a bound. Peers
+        // received them in the vote requests, so they recognize the old disk as outdated if it returns.
         let epochs = votes.shards.values().map(|it| it.epoch.n);
         let above = epochs.fold(self.membership.seen_by_peers, u64::max);
         self.store_sequence = self.store_sequence.max(above);
@@ -94,7 +95,8 @@ impl Replica {
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
             self.end_lost_logs(turn, &told, gap);
         }
-        // Peers keep waiting for the log positions that the lost store reported, until this store reports lower positions.
+        // Make the next heartbeats list each of the lost store's logs, even an empty one. Peers keep waiting for the log positions that the
+        // lost store reported, until this store reports lower positions.
         for (shard, origin) in told {
             if let Some(held) = self
                 .shards
@@ -112,7 +114,8 @@ impl Replica {
         self.acknowledge_region(turn);
         self.send_heartbeats_now(turn);
         self.membership.deciding.hurry();
-        // Repair may have given one peer a row whose log entry only the lost store had. No log would bring that row to the other peers.
+        // Compare all rows with the peers now. Before the loss, repair may have given one peer a row whose log entry only the lost store
+        // had. No log would bring that row to the other peers.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
             self.begin_sweep(turn.now.monotonic, true, true);
         }

@@ -90,7 +90,7 @@ impl Replica {
     /// This is not allowed in three cases:
     ///
     /// - The shard is moving, because its new replicas may already depend on the lost votes.
-    /// - The cluster does not write format 3 yet, because an older release would ignore the record.
+    /// - The cluster does not write stored format 3 yet, so an older release could ignore the record that marks the shard as unrecoverable.
     /// - The cluster has only one node, which has nothing to recover.
     pub(super) fn may_recover_without(&self, held: &Shard) -> bool {
         self.is_only_voter(held)
@@ -123,7 +123,8 @@ impl Replica {
         let is_plain_read = request.command.is_read()
             && request.level == Level::Eventual
             && request.max_staleness.is_none();
-        // A hidden shard is still being copied from a read-only region, and the caller rejects the read for that reason.
+        // Let an eventual read of a hidden shard pass this check. The shard is still being copied from a read-only region, and the caller
+        // rejects the read with that reason instead.
         match is_plain_read && (self.is_hidden(shard) || has_data()) {
             true => Ok(()),
             false => Err(keyspace_lost()),
@@ -162,7 +163,7 @@ impl Replica {
         }
     }
 
-    /// Deletes the records of shards that this node no longer holds.
+    /// Deletes the `unrecoverable` markers of shards that this node no longer holds.
     pub(super) fn forget_released_unrecoverable(&mut self, turn: &mut Turn<'_>) {
         let shards = &self.shards;
         self.membership.unrecoverable.shards.retain(|shard, _| {

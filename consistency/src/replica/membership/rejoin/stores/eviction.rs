@@ -23,7 +23,8 @@ impl Replica {
     /// stores later.
     fn may_evict(&self, now: Duration, region: RegionId) -> bool {
         let nodes = || self.peers.iter().filter(|(_, peer)| peer.region == region);
-        // A region without peers is this node's own region, or does not exist.
+        // The first condition rejects a region that is already evicted. It also rejects a region without peers, which is this node's own
+        // region or does not exist.
         !nodes().all(|(node, _)| self.is_outdated(*node))
             && !nodes().any(|(_, peer)| peer.reachable(now))
             && self.votes()
@@ -34,8 +35,9 @@ impl Replica {
                 || self.rules.broken(Mutant::OnlyHomeEvicted))
     }
 
-    /// Whether these nodes form a quorum of every shard, including shards that this node does not hold. The shards of an accepted version
-    /// count too, because the first version may be chosen without this node knowing it, while one configuration voter is unreachable.
+    /// Whether the nodes selected by `stays` form a quorum of every shard, including shards that this node does not hold. The shards of a
+    /// configuration version that this node has only accepted count too. The first version needs the votes of all configuration voters, so
+    /// while one of them is unreachable, this node cannot find out whether that version was chosen.
     pub(crate) fn are_quorums(&self, stays: impl Fn(NodeId) -> bool) -> bool {
         let counts = !self.rules.broken(Mutant::AcceptedHomeEvicted);
         let accepted = self.accepted_configuration();
@@ -57,8 +59,9 @@ impl Replica {
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        // This node's closed timestamps cover only the shards that it holds. The `known` time of an earlier eviction cannot cover the other
-        // shards either, because the node that raised that time may not hold them.
+        // The eviction's `known` field is the time up to which other regions have all of the evicted region's writes. This node's closed
+        // timestamps prove that time only if it holds every shard that the region writes. Otherwise `known` is zero, even after an earlier
+        // eviction, because the node that raised that eviction's `known` time may not hold all shards either.
         let is_sure = self.holds_all_of(region)
             || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
         let known = nodes
@@ -136,7 +139,8 @@ impl Replica {
         let region = eviction.region;
         self.keep_eviction(turn, eviction);
         turn.note(Note::RegionEvicted);
-        // The eviction may be old. A node that has replaced its store since then may have votes that this node needs.
+        // Mark the region's nodes as lost, except those that have replaced their store since the eviction. The eviction may be old, and
+        // such a node may have votes that this node needs.
         let (known, all) = (
             &self.membership.evicted.known,
             self.rules.broken(Mutant::RenewedTakenForLost),

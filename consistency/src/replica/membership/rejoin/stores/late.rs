@@ -22,8 +22,8 @@ impl Replica {
         self.membership.evicted.late == LateWrites::Awaited
     }
 
-    /// Whether the first stage of a move must wait until late writes are merged. After that stage this node may have left the cluster, and
-    /// another node may take over quota shares that this node spent in late writes.
+    /// Whether the first stage of a rebalancing must wait until this node's late writes are merged. After that stage this node may leave
+    /// the cluster, and another node may take over quota shares that this node spent in late writes.
     pub(crate) fn stage_needs_late_writes(&self) -> bool {
         self.awaits_late_writes()
             && self.stage() == Some(Stage::Learning)
@@ -38,14 +38,15 @@ impl Replica {
         }
     }
 
-    /// Raises an eviction's `known` time once all nodes of the region have new stores and have merged their late writes. The other regions
-    /// then have everything that the region ever wrote. An old disk image that is restored later has nothing to add: any row that is
-    /// missing elsewhere was deleted.
+    /// Raises an eviction's `known` time, up to which other regions have all of the evicted region's writes. This happens once all nodes of
+    /// the region have new stores and have merged their late writes, because the other regions then have everything that the region ever
+    /// wrote. An old disk image that is restored later has nothing to add: any row that is missing elsewhere was deleted.
     pub(crate) fn end_lateness(&mut self, turn: &mut Turn<'_>, from: NodeId) {
         let Some(eviction) = self.eviction_of(from).filter(|it| it.known < it.at) else {
             return;
         };
-        // A node in that region sees only its neighbours among the peers, and may have late writes itself.
+        // Only a node outside the evicted region may decide this. The check below covers only peers, so it would miss this node's own late
+        // writes.
         if eviction.region == self.me.region && !self.rules.broken(Mutant::NeighbourEndsLateness) {
             return;
         }

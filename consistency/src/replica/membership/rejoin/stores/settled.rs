@@ -24,7 +24,7 @@ use crate::replica::Replica;
 impl Replica {
     /// The nodes that this replica considers settled, in the form that heartbeats carry.
     pub(super) fn settled_here(&self) -> Vec<Renewed> {
-        // An eviction that is not in the configuration yet can still be withdrawn.
+        // Consider only evictions that are in the configuration, because any other eviction can still be withdrawn.
         let is_decided = |node| {
             self.eviction_of(node)
                 .is_some_and(|it| self.is_decided(&it))
