@@ -86,7 +86,7 @@ impl Certs {
         })))
     }
 
-    /// The loaded certificates, for a node that restarts within its process and has a new topology handle.
+    /// Returns a copy that keeps the loaded certificates, but looks up nodes in `names`. It is for a node that restarts within its process.
     pub(crate) fn reused_with(&self, names: &LiveNames) -> Arc<Certs> {
         Arc::new(Certs {
             dir: self.dir.clone(),
@@ -132,7 +132,7 @@ impl Certs {
         in_plain_text(self.plain, from, shown)
     }
 
-    /// The identity of a caller that presented this certificate, or no certificate.
+    /// Identifies the caller of a TLS connection by its certificate. `shown` is `None` if the caller presented no certificate.
     pub(crate) fn who(&self, shown: Option<&CertificateDer<'_>>) -> Who {
         let Some(shown) = shown else {
             return match self.plain {

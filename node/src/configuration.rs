@@ -4,7 +4,8 @@
 //! topology replaces the node's topology file, which then only supplies possible addresses of peers.
 //!
 //! The core decides each version and saves it in the store. The data directory also holds a copy, because the node
-//! needs the topology before it opens the store, and because a store can be set aside:
+//! needs the topology before it opens the store, and because a damaged or outdated store may be replaced by an empty
+//! store:
 //!
 //! ```text
 //! DATA/configuration    xxh3-64 of the rest, LE | the configuration in the core's encoding
@@ -87,7 +88,8 @@ pub(crate) fn names_of(
     let mut configured = settings
         .clone()
         .with_topology_file(names.described().clone());
-    // A node that is leaving keeps running with its settings, and the files of other nodes may still name it.
+    // A node that is leaving the cluster must not make any settings invalid: the `dial` setting of another node may still name it, and
+    // the leaving node itself keeps running. So ignore `dial` entries for non-members, and skip the check on a leaving node.
     let is_member = |name: &String| names.node(name).is_some_and(|it| names.topology().has(it));
     configured.dial.retain(|name, _| is_member(name));
     if is_member(&settings.node) || names.node(&settings.node).is_none() {
@@ -117,7 +119,7 @@ fn write(dir: &Path, configuration: &Configuration) -> io::Result<()> {
     )
 }
 
-/// Whether the store has no rows, slots or log entries.
+/// Whether the store has no rows, acceptor states (slots) or log entries.
 pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
     let mut is_empty = true;
     for family in [Family::Data, Family::Slot, Family::Log] {
@@ -130,8 +132,9 @@ pub(crate) fn holds_nothing(store: &dyn Store) -> io::Result<bool> {
     Ok(is_empty)
 }
 
-/// Makes the next startup use a new store and a configuration whose numbering differs from this node's topology file. If the stopped node
-/// has stored data under the old numbering, returns `false` and changes nothing.
+/// Makes the next startup of a stopped node use a new store and `configuration`, which numbers the regions, nodes or keyspaces
+/// differently from the node's topology file. If the node has already stored data under the file's numbers, returns `false` and
+/// changes nothing.
 pub(crate) fn begin_anew(
     dir: &Path,
     store: &dyn Store,
@@ -169,7 +172,8 @@ pub(crate) struct ConfigurationFollower {
 }
 
 impl ConfigurationFollower {
-    /// Catches up with the store, which may be newer than the copy, and then applies each new configuration until the driver ends.
+    /// Applies the configuration from the store, which may be newer than the copy in the data directory, and then applies each new
+    /// configuration until the driver ends.
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.report_drift(names);
         if let Some(kept) = names.configuration() {
@@ -197,7 +201,8 @@ impl ConfigurationFollower {
         let is_news = newest.version > seen;
         self.versions.0 = newest.version;
         let names = names_of(&newest, &self.settings);
-        // If a newer node has this node's name, do not save the copy: the next startup would mistake this store for the newer node's.
+        // If the configuration gives this node's name to a different node, do not save the copy. The next startup would look up its ID
+        // by that name, and use this store as the other node's store.
         let is_another = names
             .as_ref()
             .is_ok_and(|it| it.node(&self.settings.node) != Some(self.me));
@@ -226,7 +231,7 @@ impl ConfigurationFollower {
         }
     }
 
-    /// Writes the copy, and creates data keys for new keyspaces.
+    /// Creates data keys for new keyspaces, and writes the copy of the configuration to the data directory.
     async fn keep(&self, newest: &Arc<Configuration>) -> io::Result<()> {
         let (dir, keys, newest) = (
             self.settings.data_dir.clone(),
@@ -257,7 +262,7 @@ impl ConfigurationFollower {
     /// Reports how the node's topology file differs from the configuration.
     fn report_drift(&self, names: &Arc<Names>) {
         if names.version() == 0 {
-            // The node uses the file itself, so there is no drift.
+            // Version 0 means that the node runs on its topology file, so there is no difference to report.
             return;
         }
         let drift = match self.settings.is_fetched {

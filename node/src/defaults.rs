@@ -22,7 +22,7 @@ use crate::limits::KEYSPACES_MAX;
 use crate::settings::{Names, level_from, level_name};
 use crate::store::directory::replace_file;
 
-/// The format that is written, and the newest that is read.
+/// The version of the JSON encoding of `Chosen`. This build writes and reads only this version.
 const FORMAT: u32 = 1;
 
 /// The levels, indexed by the number that represents them in memory.
@@ -94,8 +94,8 @@ impl Chosen {
 struct KeyspaceLevel {
     /// The level's position in [`LEVELS`].
     level: AtomicU8,
-    /// A time by which this node had adopted the level, allowing for clock skew. If a client has seen a later clock value on
-    /// any node, its next request arrives here after the adoption. The value is first set at startup.
+    /// The time at which this node adopted the level or started, whichever is later, plus the maximum clock skew. If a client has seen
+    /// a later clock value on any node, the level was therefore in effect here before the client's next request arrived.
     since: AtomicU64,
 }
 

@@ -19,15 +19,17 @@
 //! syncs. A write that is not yet durable is *pending*. Each step reads the store with the pending writes laid over it,
 //! so the core always sees its own writes.
 //!
-//! A batch has one write for each record, however many of its steps wrote that record. The log positions and the store
-//! sequence change in nearly every step, so the core encodes them only once for each group.
+//! A batch has one write for each record, however many of its steps wrote that record. The log positions and the *store
+//! sequence*, a counter that increases as the node writes, change in nearly every step. The core therefore encodes them
+//! only once for each group.
 //!
 //! # When replies and messages leave
 //!
-//! The core's memory is ahead of the disk, so the driver must hold back anything that a crash could make untrue. The core decides
-//! what may leave immediately (`consistency/src/unstable/durability.rs`), and the simulator runs the same rules. Everything else leaves
-//! in order, after the sync of its group, including messages from the node to itself. A vote also waits for the sequence file, which
-//! lets the next startup detect a store that lost its newest writes ([`crate::store::sequence`]).
+//! The core's memory is ahead of the disk, so the driver must hold back anything that a crash could make untrue. The
+//! core decides what may leave immediately (`consistency/src/unstable/durability.rs`), and the simulator runs the same
+//! rules. Everything else leaves in order, after the sync of its group, including messages from the node to itself. A
+//! vote also waits for the *sequence file*, a copy of the store sequence outside the store, which lets the next startup
+//! detect a store that lost its newest writes ([`crate::store::sequence`]).
 //!
 //! For example, on a single-node cluster, three eventual requests arrive while group 7 is being synced:
 //!
@@ -50,23 +52,25 @@
 //!   its deadline, at shutdown and after a disk failure.
 //! - Scans, pulls, shard transfers, repair and the search for tombstones load one page at a time in the same way. Change
 //!   streams, backups and digests read snapshots on other threads.
-//! - While reads take less time than a handoff to the pool, the driver reads for requests and votes itself.
+//! - While reads take less time than a handoff to the pool, the driver thread itself makes the reads for requests and
+//!   votes.
 //! - A step also reads any record that was not predicted or that the pool failed to read. Predictions therefore affect
 //!   only latency, and all read errors take the same path. [`ReadStats`] counts the reads on the driver thread.
 //!
 //! # Disk failures
 //!
 //! - While free space is below the reserve, the node rejects the writes that add data (`driver/shortage.rs`).
-//! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*. The replica in memory
-//!   is ahead of the store, so the driver discards it together with all pending writes. Waiting writes fail with
-//!   `applied NO` if no part of them can have reached the store or a peer, and with `applied MAYBE` otherwise. The node
-//!   writes and sends nothing more, so its peers see it fall silent.
+//! - A batch that is rejected for lack of space, or any failed sync, ends the replica's *life*: the period since the
+//!   replica was last opened from the store. The replica in memory is ahead of the store, so the driver discards it
+//!   together with all pending writes. Waiting writes fail with `applied NO` if no part of them can have reached the
+//!   store or a peer, and with `applied MAYBE` otherwise. The node writes and sends nothing more, so its peers see it
+//!   fall silent.
 //! - Eventual reads continue from the store. They add nothing to a session token, because the values that they return
 //!   may not survive.
 //! - The driver probes a full disk every [`DISK_FULL_RETRY`](crate::limits::DISK_FULL_RETRY). When there is space, it
 //!   opens a new replica from the store under a new start number, as after a restart.
-//! - A failed read also ends the life, and no effect of its step is executed. The core cannot distinguish such a
-//!   failure from damaged data, which would cost the node its vote. If the system was only short of file descriptors or
+//! - A failed read also ends the life, and no effect of its step is executed. The core treats such a failure as damaged
+//!   data, so those effects could make the node stop voting. If the system was only short of file descriptors or
 //!   memory, the driver retries as for a full disk.
 //! - Any other failure lasts until the node is restarted, because the disk's contents are unknown after a failed sync.
 //!
@@ -207,7 +211,7 @@ pub(crate) struct DriverParts {
     pub(crate) replica: Replica,
     /// The replica's configuration, used to reopen the replica after a full disk.
     pub(crate) config: Config,
-    /// The incarnation, start number and data loss flag with which the replica was opened.
+    /// The incarnation, start number and data loss flag (see `identity.rs`) with which the replica was opened.
     pub(crate) opened: Opened,
     /// The replica's store. All of its contents must be durable.
     pub(crate) store: Arc<dyn Store>,
@@ -345,7 +349,7 @@ pub struct DriverHandle {
     store: Weak<dyn Store>,
     progress: Arc<GroupProgress>,
     next_id: Arc<AtomicU64>,
-    /// The number of open requests of each caller. The replica holds only a limited number open.
+    /// The number of open requests of each caller. The callers share the replica's limit of `OPEN_REQUESTS_MAX`.
     open: Arc<Mutex<Shares>>,
     status: watch::Receiver<Arc<Status>>,
     condition: watch::Receiver<Condition>,
@@ -465,7 +469,7 @@ impl DriverHandle {
         self.mailbox.put(Mail::Event(Event::Evict(region)));
     }
 
-    /// Reports that no late writes remain to be merged from an outdated store.
+    /// Reports that the node has merged all late writes from its old stores (`late.rs`).
     pub fn late_merged(&self) {
         self.mailbox.put(Mail::Event(Event::LateMerged));
     }
@@ -493,13 +497,13 @@ impl DriverHandle {
         tips
     }
 
-    /// Makes the replica read its clock, which an idle replica would not do. Call this when a change stream waits for a time
-    /// that has now passed.
+    /// Steps the replica so that it reads its clock, which an idle replica would not do. This lets the timestamps up to which change
+    /// streams may read advance. Call this when a change stream waits for a time that has now passed, such as the expiry of a row.
     pub(crate) fn resolve_now(&self) {
         self.mailbox.put(Mail::Event(Event::Listening(true)));
     }
 
-    /// Waits until the store is outdated by an eviction.
+    /// Waits until the node learns that its region was evicted, which makes its store outdated.
     pub async fn outdated(&self) -> Eviction {
         let mut condition = self.condition.clone();
         loop {
@@ -554,8 +558,8 @@ impl DriverHandle {
         while condition.changed().await.is_ok() {}
     }
 
-    /// Computes the digest of one shard's eventual view, from a snapshot taken during the call. Reads the whole shard on a separate
-    /// thread. Dropping the future stops the scan after the current row.
+    /// Computes the digest of one shard's rows as eventual reads see them, from a snapshot taken during the call. Reads the whole
+    /// shard on a separate thread. Dropping the future stops the scan after the current row.
     ///
     /// # Errors
     /// [`Reason::Damaged`] if a record of the shard is damaged, [`Reason::StoreFailed`] if the shard cannot be read for another
@@ -613,7 +617,8 @@ impl DriverHandle {
         let shown = sequence.map_or(Ok(0), |record| u64::from_record(&record));
         let shown = shown.map_err(|error| failed(&error))?;
         let begun = Instant::now();
-        // The sequence file is never ahead of the durable data. Writing the file sends no notification, so poll.
+        // The snapshot is durable once the sequence file has reached the snapshot's store sequence, because that file is never ahead
+        // of the durable data. Writing the file sends no notification, so poll.
         while self.progress.sequence.load(Ordering::Acquire) < shown {
             if begun.elapsed() > DISK_SILENT_MAX {
                 return Err(failed(&"the disk is not responding"));

@@ -1,8 +1,8 @@
 //! Errors as clients see them. This is the only file that maps errors to gRPC codes.
 //!
 //! Every error has a stable reason, states whether the request may have been applied, and suggests a fix. A unary call
-//! returns this information in its status and `google.rpc` details. A Pipe returns it in an `Error` message. See
-//! `docs/reference/errors.md`.
+//! returns this information in its status and `google.rpc` details. A Pipe (a stream that carries many requests)
+//! returns it in an `Error` message. See `docs/reference/errors.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -202,7 +202,7 @@ impl Failure {
         Failure::new(Code::InvalidArgument, "CURSOR_INVALID", message).at("cursor")
     }
 
-    /// The cursor is older than the change history, which starts at `oldest_ms`. `ago` is the age of that time.
+    /// The cursor is older than the change history, which starts at the Unix time `oldest_ms`. `ago` is how long ago that was.
     pub fn cursor_too_old(oldest_ms: u64, ago: Duration) -> Failure {
         let message = format!(
             "the start position is older than this node's change history, which begins {} s ago \
@@ -253,7 +253,7 @@ impl Failure {
         Failure::new(Code::AlreadyExists, "CONSUMER_EXISTS", message).at("name")
     }
 
-    /// The overlap of two sets is too small to be reported.
+    /// The intersection of two sets has fewer than `least` elements, the smallest size that may be revealed to the caller.
     pub fn too_few(least: u32) -> Failure {
         let message = format!(
             "the overlap is too small to report: rounded down to a multiple of ten, the sets \
@@ -524,7 +524,7 @@ fn kind(reason: Reason) -> (Code, Option<Duration>) {
     }
 }
 
-/// Ends a stream whose client does not follow the protocol.
+/// The error that ends a Pipe whose client does not follow the protocol.
 pub fn broken_stream(message: impl Into<String>) -> Failure {
     Failure::invalid("id", message)
 }

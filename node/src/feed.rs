@@ -1,9 +1,10 @@
 //! Feeds: shared readers for change streams, so that each log entry is read and decoded once for all waiting calls.
 //!
-//! A keyspace has a feed while calls wait for its changes. The feed reads from one [tip](crate::driver::Tip) to the
-//! next and caches the latest pages. The core decides what to read and what a call can take from the cache
-//! ([`Tail`]), so the simulator tests that logic. This file adds the tasks, locks and wakeups. A call that cannot use the
-//! cache reads the store itself, so a slow reader does not delay other readers.
+//! A keyspace has a feed while calls wait for its changes. The feed receives [tips](crate::driver::Tip) from the
+//! driver, which are the positions up to which changes may be read. It reads from one tip to the next and caches the
+//! latest pages. The core decides what to read and what a call can take from the cache ([`Tail`]), so the simulator
+//! tests that logic. This file adds the tasks, locks and wakeups. A call that cannot use the cache reads the store
+//! itself, so a slow reader does not delay other readers.
 //!
 //! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live.
 
@@ -22,7 +23,7 @@ use crate::driver::{ChangeSource, DriverHandle, NewestTip, Tip};
 use crate::limits::{FEED_BELLS, FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
 use crate::lock::lock;
 
-/// Identifies a feed: its source, and whether it reports expirations.
+/// Identifies a feed: its keyspace and level, and whether it reports expirations.
 type FeedKey = (ChangeSource, bool);
 
 /// The feeds of a node.
@@ -103,7 +104,7 @@ impl Feeds {
                 return;
             }
             let mut all = lock(&self.0);
-            // The map and this task each hold one reference.
+            // The map and this task each hold one reference, so a count above 2 means that a call is still using the feed.
             if feed.was_asked.swap(false, Ordering::Relaxed) || Arc::strong_count(&feed) > 2 {
                 used_at = Instant::now();
             } else if used_at.elapsed() > FEED_LINGER {

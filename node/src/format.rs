@@ -1,7 +1,8 @@
 //! Stored formats: the version number of the on-disk records and the peer protocol.
 //!
-//! A build reads every format up to [`newest`]. Nodes negotiate the format that they write ([`crate::greeting`]), so a
-//! cluster can be upgraded one node at a time and can be rolled back.
+//! A build reads every format up to [`newest`]. `docs/internals/glossary.md` defines the terms in the table below.
+//! Nodes negotiate the format that they write ([`crate::greeting`]), so a cluster can be upgraded one node at a time
+//! and can be rolled back.
 //!
 //! | Format | Changes |
 //! | --- | --- |

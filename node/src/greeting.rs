@@ -102,7 +102,7 @@ impl Greeting {
         }
     }
 
-    /// Records the handshake of a peer.
+    /// Records the stored formats and the topology epoch from a peer's handshake, and selects the format to write again.
     pub fn heard(&self, peer: NodeId, theirs: &PeerHello) {
         let newest = u8::try_from(theirs.newest_format);
         if !theirs.configuration.is_empty() {
@@ -148,7 +148,7 @@ struct FormatState {
     others: usize,
     /// The newest format that each other node reads.
     newest: BTreeMap<NodeId, u8>,
-    /// The epoch of the topology that `others` was counted in.
+    /// The epoch of this node's topology, from which `others` was counted.
     epoch: u64,
     /// The highest epoch of a peer's configuration.
     peer_epoch: u64,
@@ -175,7 +175,8 @@ impl Formats {
             }),
             driver: None,
         };
-        // The core has read this record when it opened the store, and would have failed if the record were damaged.
+        // Load the agreed format from the store. Errors can be ignored, because the core read the same record when it opened the
+        // store, and would have failed if the record were damaged.
         let stored = formats
             .store
             .get(Family::Meta, layout::FORMAT)
@@ -235,7 +236,8 @@ impl Formats {
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();
-        // An outdated topology, such as the file of a node with a new disk, may lack nodes that cannot read format 3.
+        // An outdated topology, such as the file of a node with a new disk, may lack nodes that cannot read format 3. The switch to
+        // that format is permanent, so stay below it while a peer has a newer topology.
         let most = match heard.epoch < heard.peer_epoch {
             true => self.most.min(FORMAT_3 - 1),
             false => self.most,

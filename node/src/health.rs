@@ -18,7 +18,7 @@ use self::membership::NodesByName;
 
 pub use self::membership::{Membership, Role};
 
-/// The name or address of a queried node, and its status or the reason of the error that the query returned.
+/// The name or address of a queried node, and either its status or a description of why the query failed.
 pub type Answer = (String, Result<StatusReply, String>);
 
 /// The replication lag above which a check gives a warning by default.
@@ -57,8 +57,8 @@ pub struct Health {
     pub regions: usize,
     /// The number of regions in which a majority of the voters is up.
     pub regions_up: usize,
-    /// The keyspace with read-only regions that tolerates the fewest region failures. Holds its name, the number of its voting
-    /// regions, and the number of those regions that are up.
+    /// Of the keyspaces that have read-only regions, and so vote in only some regions, the one that tolerates the fewest region
+    /// failures. Holds its name, the number of its voting regions, and the number of those regions that are up.
     narrowest: Option<(String, usize, usize)>,
     /// The number of voters.
     pub nodes: usize,
@@ -213,7 +213,8 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     if !reply.strong_available {
         wrong.push(format!("{node} cannot reach a majority of regions"));
     }
-    // A node restarts its replica after a disk failure, and that replica stays in its initial state.
+    // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is
+    // reported in that case, unless `awaiting` gives a separate reason.
     if reply.standing() != Standing::Voting
         && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
     {

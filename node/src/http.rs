@@ -7,7 +7,7 @@
 //! | Path | File | Purpose |
 //! | --- | --- | --- |
 //! | `/v1/kv/CALL`, `/v1/admin/CALL` | `http/gateway.rs` | Calls of `hansa.v1` as JSON. Read this file first. |
-//! | `/v1/rows/KEYSPACE/KEY` | `http/rows.rs` | A get that HTTP caches understand |
+//! | `/v1/rows/KEYSPACE/KEY` | `http/rows.rs` | A read of one row that supports HTTP caching |
 //! | `/v1/changes/KEYSPACE` | `http/events.rs` | A change stream as server-sent events |
 //! | `/openapi.json` | `http/openapi.rs` | The OpenAPI description |
 //! | `/ui` | `http/console.rs` | The web console, which uses the other paths |

@@ -32,15 +32,17 @@ pub struct Identity {
     pub node: String,
     /// A random, nonzero number that is replaced whenever data may have been lost.
     pub incarnation: u32,
-    /// The number of the latest startup, or 0 before the first startup. [`next_start`] derives it from the clock. Even after a
-    /// disk replacement, the number therefore exceeds the node's earlier start numbers, which its peers have fenced.
+    /// The number of the latest startup, or 0 before the first startup. [`next_start`] derives it from the clock. Even after a disk
+    /// replacement, the number therefore exceeds the node's earlier start numbers. This matters because peers reject messages from an
+    /// older start number than the newest that they have seen.
     pub start: u64,
     /// Whether the node has lost data and has not yet been readmitted as a voter.
     pub lost: bool,
     /// Whether the store and the sequence file of this incarnation have been created. Until then, no write was acknowledged under
     /// this incarnation.
     pub prepared: bool,
-    /// The layout of the topology that the data was written with: [`crate::settings::Names::layout`].
+    /// The *layout* that the data was written with: digests of the topology's regions, nodes and keyspaces
+    /// ([`crate::settings::Names::layout`]).
     pub layout: Vec<u64>,
 }
 
@@ -304,7 +306,7 @@ mod tests {
     #[test]
     fn two_startups_from_the_same_file_get_different_numbers() {
         let (_dir, path, mut identity) = written();
-        // Far in the future: the clock adds nothing to the number.
+        // Use a start number far ahead of the clock, so that only the random part can make the next numbers differ.
         identity.start = u64::MAX / 2;
         identity.write(&path).unwrap();
         let copy = fs::read(&path).unwrap();

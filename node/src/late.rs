@@ -127,7 +127,8 @@ impl LateRowMerger {
         Ok(())
     }
 
-    /// Merges the writes that were lost with damaged shards. Their time range is known once the node is readmitted.
+    /// Merges the writes that may have been lost when healing discarded damaged shards, from the copy of those shards in `aside`. It
+    /// first waits until the node is readmitted, because only then are the time ranges of those writes (*gaps*) known.
     async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
         self.until_writable().await;
         let gaps = self.driver.own_gaps();

@@ -1,6 +1,10 @@
 //! The node's limits and timeouts outside the core, each with its unit and its reason.
 //!
 //! The limits on keys, values, deadlines and the protocol are in [`hansa_consistency::limits`].
+//!
+//! A `Pipe` is a gRPC stream that carries many client requests (`grpc/pipe.rs`). The *driver* is the thread that runs
+//! the core, and a *group* is one of its group commits (`driver.rs`). A *feed* is a shared, cached reader of one
+//! keyspace's changes (`feed.rs`).
 
 use std::time::Duration;
 
@@ -74,8 +78,8 @@ pub const DEADLINE_GRACE: Duration = Duration::from_millis(250);
 /// A caller may set a shorter deadline.
 pub const DIGEST_WITHIN: Duration = Duration::from_secs(300);
 
-/// Concurrent backup calls, each of which reads a shard or merges a page. Further calls wait. Each call holds a thread or a thousand
-/// requests, and a few pages of up to about 2 MiB.
+/// Concurrent backup calls, each of which reads a shard or merges a page. Further calls wait. A read occupies a thread, and a merge
+/// has up to a thousand requests open. Each call also holds a few pages of up to about 2 MiB.
 pub const BACKUP_CALLS_MAX: usize = 4;
 
 /// How long a page of a shard may wait for the client before the read is aborted. Until the last page is sent, the store must keep the
@@ -87,7 +91,8 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- peers and sockets
 
-/// Concurrent streams on one peer connection: a link, calls for changes, and a call for a report.
+/// Concurrent streams on one peer connection: the long-lived stream of peer messages (the *link*), calls that read changes from this
+/// node's shards, and a call for this node's status report.
 pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 
 /// Concurrent client connections of one node. Further connections are closed. Clients also get at most half of the process's file
@@ -102,7 +107,7 @@ pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 /// is reserved for `/healthz` and `/metrics`.
 pub const METRICS_CONNECTIONS_MAX: usize = 1024;
 
-/// How long a connection may occupy a slot that is reserved for probes. This is Prometheus's default scrape timeout.
+/// How long a connection may occupy a slot that is reserved for `/healthz` and `/metrics`. This is Prometheus's default scrape timeout.
 pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 
 /// The largest HTTP request body, in bytes. It fits the largest value with most of its bytes escaped. Parsing the JSON takes about ten
@@ -162,7 +167,8 @@ pub const TRIPS_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for establishing a connection.
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
-/// The interval of HTTP/2 keep-alive pings. Without them, calls fail after a network partition has healed.
+/// The interval of HTTP/2 keep-alive pings. Without them, a connection that a network partition has broken stays in use, and its calls
+/// still fail after the partition has healed.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for the answer to a keep-alive ping.
@@ -185,7 +191,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 // --- the driver
 
-/// Events taken from the mailbox at once.
+/// The most events that the driver takes from its queue in one *turn*, an iteration of its loop.
 pub const EVENTS_PER_TURN: usize = 256;
 
 /// Eventual reads that may wait for the replica to be reopened after a disk failure, which takes some milliseconds. Further reads are
@@ -205,8 +211,8 @@ pub const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 /// The most concurrent prefetch reads, each on its own thread. At 2 ms per read, that allows 32,000 reads a second.
 pub(crate) const PREFETCH_THREADS_MAX: usize = 64;
 
-/// Scans, pulls and transfers whose pages are prefetched at the same time. A page has about 1 MiB at most, and the other threads
-/// stay free for single records.
+/// The most scans, log reads for peers and shard transfers whose pages are prefetched at the same time. A page has about 1 MiB at
+/// most. The limit leaves the other prefetch threads free for single records.
 pub(crate) const PREFETCH_SCANS_MAX: usize = 32;
 
 /// The most bytes that are prefetched for one event. The event's step reads any further records directly from the store.
@@ -215,8 +221,8 @@ pub(crate) const PREFETCH_EVENT_BYTES_MAX: usize = 16 << 20;
 /// A limit on the prefetched bytes of all waiting events. Above it, an event loads records only if it is not waiting for an earlier event.
 pub(crate) const PREFETCH_AHEAD_BYTES_MAX: usize = 16 << 20;
 
-/// Forwarded requests that may be served before an earlier one that waits for the disk. The core remembers the numbers of the last
-/// 4096 requests of each peer, and drops an older request as a duplicate.
+/// The most forwarded requests that may be served before an earlier one that waits for the disk. The limit is needed because the core
+/// remembers the numbers of the last 4096 requests of each peer, and drops an older request as a duplicate.
 pub(crate) const FORWARDS_OVERTAKING_MAX: u64 = 2048;
 
 /// How often the driver probes a full disk for free space.
@@ -235,7 +241,7 @@ pub const MAILBOX_EVENT_BYTES: usize = 4096;
 /// Groups handed to the commit thread and not yet synced.
 pub const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
-/// How often the sequence file is synced while no vote needs it.
+/// How often the sequence file, which lets startup detect a truncated store, is synced while no vote needs it.
 pub const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most bytes that a `Pipe` adds to a reply, for the request's number and the reply's length.
@@ -251,8 +257,8 @@ pub const GATHERED_CALLS_MAX: usize = 1024;
 /// for a few heartbeats.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(500);
 
-/// The most rounds of reads to make all parts of a gathered page end at the same timestamps. One round is usually enough. A full page
-/// or a lagging node needs another.
+/// When a page of changes is gathered from several nodes, the most rounds of reads to make all nodes' changes end at the same
+/// timestamps. One round is usually enough. A full page or a lagging node needs another.
 pub const GATHERED_ROUNDS: usize = 6;
 
 /// Change stream requests that read the store concurrently. The others read from a feed in memory, or wait.
@@ -261,7 +267,8 @@ pub const CHANGES_READS_MAX: usize = 4;
 /// The longest time that a request may wait for a change, in milliseconds.
 pub const CHANGES_WAIT_MAX_MS: u32 = 30_000;
 
-/// How long a request waits for this node to catch up with its cursor, before the cursor moves back: two heartbeats.
+/// How long a change stream request whose cursor is ahead of this node waits for the node to catch up. After this time, which is two
+/// heartbeat intervals, the cursor is moved back to the node's position.
 pub const CHANGES_COVERED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The longest cursor, in bytes. It fits the longest row key in text form.
@@ -273,7 +280,7 @@ pub const EVENTS_WAIT_MS: u32 = 15_000;
 /// A reader counts as stalled if a request does not advance its cursor and the cursor is older than this.
 pub(crate) const CHANGES_STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// How often a feed receives new resolved timestamps that cover no new log entry.
+/// How often a feed's read position (its *tip*) advances in time while no new log entry arrives.
 pub const TIP_IDLE: Duration = Duration::from_millis(100);
 
 /// The bytes of recent changes that a feed keeps in memory.
@@ -312,7 +319,7 @@ pub const CONSUMER_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::fr
 /// The minimum, default and maximum time in which a client must acknowledge a change, in milliseconds.
 pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
 
-/// How long a member of a consumer holds its slices after it last saved its progress.
+/// How long a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its progress.
 pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);
 
 /// How often a member saves its progress while changes are being acknowledged.
@@ -336,13 +343,14 @@ pub const CONSUMER_WHY_BYTES: usize = 1024;
 /// How long a failing change may hold back a slice's position before it is parked. The change history is never shorter than 5 s.
 pub const PARKED_AFTER: Duration = Duration::from_secs(2);
 
-/// The size in bytes of the rows that hold a snapshot of parked changes. One change can be larger than the largest value.
+/// The size in bytes of the chunks in which a snapshot of parked changes is stored, one chunk per row. Chunks are needed because a
+/// single change can be larger than the largest value.
 pub const PARKED_CHUNK_BYTES: usize = 512 << 10;
 
-/// The deadline for writing all rows of one snapshot.
+/// The deadline for writing all rows of one snapshot of parked changes.
 pub const PARKED_WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often a node looks for snapshots that no consumer needs.
+/// How often a node looks for snapshots of parked changes that no consumer needs any more.
 pub const PARKED_SWEPT_EVERY: Duration = Duration::from_secs(10);
 
 /// Dead letters that a slice writes at once.
@@ -351,7 +359,8 @@ pub const DEAD_LETTERS_AT_ONCE: usize = 32;
 /// The time to live of dead letters.
 pub const DEAD_LETTERS_LIVE: Duration = Duration::from_secs(30 * 86_400);
 
-/// The size of a set overlap (the intersection of two sets) is rounded down to a multiple of this. No grant may set a lower minimum.
+/// The size of a set overlap (the intersection of two sets) is rounded down to a multiple of this. A grant can set the smallest
+/// overlap that is reported to its users (`at_least`), and that setting must not be below this value.
 pub const OVERLAP_STEP: u64 = 10;
 
 /// The smallest set overlap that is reported, unless a grant sets another minimum.
@@ -408,7 +417,8 @@ pub const KEYSPACES_MAX: usize = 256;
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
 pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
 
-/// The most shards that one topology change may add. Every node creates them in one turn.
+/// The most shards that one topology change may add. Every node creates them in one turn of its driver, which handles no other events
+/// meanwhile.
 pub const SHARDS_ADDED_MAX: usize = 16_384;
 
 /// The most values that one topology change may set.
@@ -482,7 +492,8 @@ pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// How often request counts are written to the audit log. A kill loses the counts of up to one interval.
 pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often a node records the end positions of other nodes' audit logs. It covers its own region and all single-node regions.
+/// How often a node records the end positions of other nodes' audit logs. It does so for the nodes in its own region and in all
+/// single-node regions.
 pub const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Combinations of user, region, call, keyspace and outcome that are counted separately in one interval. The rest count as `others`.
@@ -494,13 +505,14 @@ pub const AUDIT_FILE_BYTES: u64 = 64 << 20;
 /// Files of the audit log that are kept: 4 GiB.
 pub const AUDIT_FILES_MAX: usize = 64;
 
-/// How long a node caches the key of a data subject. An erasure waits this long.
+/// How long a node caches the encryption key of a data subject. An erasure waits this long, so that all cached copies expire.
 pub const SUBJECT_KEY_LEASE: Duration = Duration::from_secs(5);
 
 /// The most keys of data subjects that a node caches.
 pub const SUBJECT_KEYS_MAX: usize = 65_536;
 
-/// The most records per column family that are counted for a keyspace that must not be on this node. One record is already a violation.
+/// The most records per column family that a residency check counts for a keyspace that must not be on this node. An exact count is
+/// not needed, because one record is already a violation.
 pub const FOREIGN_RECORDS_COUNTED: u64 = 1000;
 
 /// How often a node that rejects users because it lacks the access rules requests the rules from a quorum.
@@ -509,5 +521,5 @@ pub const ACCESS_ASKED_EVERY: Duration = Duration::from_millis(200);
 /// How long a request waits for the access rules if they are likely to arrive soon.
 pub const ACCESS_AWAITED: Duration = Duration::from_secs(2);
 
-/// Rows of one reply whose subject keys are looked up concurrently.
+/// The most rows of one reply for which the encryption keys of their data subjects are looked up concurrently.
 pub const SUBJECTS_AT_ONCE: usize = 128;

@@ -1,7 +1,8 @@
 //! Background compaction, which reclaims disk space.
 //!
-//! Overwritten, deleted and forgotten records stay in the engine's files until those files are compacted (*merged*).
-//! Replaced files stay until the engine next checks them.
+//! Overwritten and deleted records, and log entries that are no longer needed, stay in the engine's files until those
+//! files are compacted (*merged*). The files that a compaction has replaced stay on disk until the engine next looks
+//! for unused files.
 //!
 //! Compaction runs while the node is nearly idle, and only if enough data was written or freed since the last run. Its total
 //! cost is therefore a small multiple of the data written. The file `DATA/unmerged` keeps the byte count across
@@ -49,7 +50,7 @@ impl Compactions {
         lock(&self.0).made += 1;
     }
 
-    /// Whether a request has not been served yet, and the result of the last request that was.
+    /// Returns whether a requested compaction has not finished yet, and the result of the last requested compaction that has.
     pub(crate) fn progress(&self) -> (bool, Option<Compacted>) {
         let requests = lock(&self.0);
         (requests.served < requests.made, requests.last.clone())
@@ -127,7 +128,7 @@ pub(crate) fn start(
 /// Decides when to compact a store whose disk is full.
 #[derive(Default)]
 struct Relief {
-    /// The store's garbage at the last such compaction, and the time of that compaction.
+    /// The store's estimate of its garbage, in bytes, at the last compaction on a full disk, and the time of that compaction.
     last: Option<(u64, Instant)>,
 }
 
@@ -187,7 +188,7 @@ fn has_room_for_copy(store: &dyn Store) -> Result<(), StoreError> {
 }
 
 fn housekeep(store: &dyn Store) {
-    // This runs every second, and the next write reports a failed disk.
+    // Log a failure only at level debug, because this runs every second. If the disk has failed, the next write reports that.
     if let Err(error) = store.housekeep() {
         tracing::debug!(%error, "cannot free the store's unused memory and files");
     }
@@ -201,7 +202,7 @@ fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> (bool, Compa
     match &outcome {
         Ok(true) => tracing::info!(before, after, seconds, "compacted the store"),
         Ok(false) | Err(StoreError::Full { .. }) => {}
-        // No data is lost, and the next write reports a failed disk.
+        // A warning is enough, because a failed compaction loses no data. If the disk has failed, the next write reports that.
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
     }
     let is_done = !matches!(outcome, Ok(false) | Err(StoreError::Full { .. }));
@@ -282,8 +283,8 @@ impl MergeSchedule {
     }
 
     /// Whether compaction is due. The store must be nearly idle, and the bytes written or freed must exceed both
-    /// [`MAINTAIN_FROM_BYTES`] and a quarter of the tables' size. That size excludes the journal, because a long journal would
-    /// keep deletions from ever reaching the threshold.
+    /// [`MAINTAIN_FROM_BYTES`] and a quarter of the tables' size. That size excludes the engine's write-ahead journal, because a long
+    /// journal would raise the threshold so far that deletions might never reach it.
     fn look(&mut self, stats: Stats, garbage: u64, table_bytes: u64) -> bool {
         let lately = stats.written_bytes - self.looked;
         let freed = garbage - self.garbage;

@@ -248,8 +248,8 @@ fn latency() -> Histogram {
     ])
 }
 
-/// Measures the time since the disk last made a write durable. A node sends a heartbeat on each link at least once a second,
-/// and first syncs its clock's upper bound. While any link is up, a working disk therefore syncs continually.
+/// Measures the time since the disk last made a write durable. A node sends a heartbeat to each connected peer at least once a second,
+/// and before that it writes and syncs an upper bound of its clock. While any link is up, a working disk therefore syncs continually.
 #[derive(Debug)]
 struct DiskWaitTimer {
     links: BTreeSet<NodeId>,
@@ -540,7 +540,7 @@ impl Metrics {
         put(registry, "hansa_repair_bytes_total", &self.repair_bytes);
     }
 
-    /// A Pipe was opened (`1`) or closed (`-1`).
+    /// A `Kv.Pipe` stream was opened (`1`) or closed (`-1`).
     pub fn pipes(&self, by: i64) {
         self.pipes.inc_by(by);
     }
@@ -597,7 +597,7 @@ impl Metrics {
             let labels = [("listener", listener)];
             self.plain_connections.get_or_create(&labels).get()
         };
-        // Do not count the caller's own connection.
+        // Do not count the connection of the client that requested this report.
         let clients = plain("clients") + plain("metrics") - i64::from(asker_is_plain);
         let nodes = plain("peers");
         if clients.max(0) + nodes > 0 {
@@ -704,7 +704,7 @@ impl Metrics {
             let counter = self
                 .conflicts
                 .get_or_create(&[("keyspace", keyspace.clone())]);
-            // The replica keeps this count since its startup.
+            // Set the counter instead of incrementing it, because the replica reports its total since startup.
             counter.inner().store(found, Ordering::Relaxed);
         }
         for peer in &status.peers {
@@ -776,7 +776,7 @@ impl Observer for Metrics {
     }
 
     fn condition(&self, condition: &Condition) {
-        // Restart the timer, because a full disk made nothing durable.
+        // Restart the timer, so that a period in which the disk was full, and nothing was synced, does not count as an unresponsive disk.
         self.disk_timer().since = Instant::now();
         let name = match condition {
             Condition::Serving => "serving",

@@ -17,7 +17,7 @@ pub(crate) enum DiskMutant {
     RepliedBeforeSync,
     /// A message is sent before the group commit that it depends on is durable.
     SentBeforeSync,
-    /// A vote is sent before the sequence file covers it.
+    /// A vote is sent before its write is recorded in the sequence file, which lets startup detect a truncated store.
     SequenceNotSynced,
     /// A message from a step without writes is sent early, although it depends on data that is still being synced.
     ClaimsIgnored,
@@ -33,9 +33,10 @@ pub(crate) enum DiskMutant {
     NamesNotSynced,
     /// The identity file is replaced without a sync.
     IdentityNotSynced,
-    /// The start number is the previous start number plus one.
+    /// The number of a startup is the previous number plus one instead of being derived from the clock, so it can repeat after a disk
+    /// is replaced.
     StartCounted,
-    /// A node serves from a store that is behind its sequence file.
+    /// A node serves from a store that has lost its newest writes, although the sequence file reveals the loss.
     ShortStoreAccepted,
     /// A node serves from its store without verifying all records at startup.
     VerifySkipped,

@@ -1,9 +1,9 @@
 //! Opens a node's data directory, and checks it for damage and lost data before the node serves anything.
 //!
-//! A node that has forgotten its votes must not vote, and a node that has forgotten its log entries must not reuse
-//! their IDs. Those IDs include the node's *incarnation*, a random number. This module detects the losses that are
-//! visible locally, and gives a replacement store a new incarnation. The core detects other losses with the help of
-//! peers, and recovers the data (`docs/internals/membership.md`).
+//! A node that has lost its earlier votes must not vote, and a node that has lost its log entries must not reuse their
+//! IDs. Those IDs include the node's *incarnation*, a random number. This module detects the losses that are visible
+//! locally, and gives a replacement store a new incarnation. The core detects other losses with the help of peers, and
+//! recovers the data (`docs/internals/membership.md`).
 //!
 //! # The data directory
 //!
@@ -270,7 +270,8 @@ pub(crate) fn open_with(
     })
 }
 
-/// Records newly appended keyspaces, unless the stored configuration assigns their numbers to other keyspaces.
+/// Records in the identity file the keyspaces that were appended to the topology. Fails if the stored cluster configuration assigns
+/// their numbers to other keyspaces.
 fn take_keyspaces(
     plan: Plan<'_>,
     replica: &Replica,
@@ -323,7 +324,7 @@ fn as_found(
             stop,
         );
     }
-    // Check this even if there was no store to verify, because the following steps change the directory.
+    // Check for a stop request even if there was no store to verify, because the following steps change the directory.
     if stop.load(Ordering::Relaxed) {
         return Err(OpenError::Stopped);
     }
@@ -335,7 +336,7 @@ fn as_found(
             let dir = plan.dir.to_owned();
             return Err(OpenError::Damaged { dir, what });
         }
-        // Nothing was acknowledged under this incarnation, so nothing is lost.
+        // The store of this incarnation was never completely created, so no write was acknowledged and nothing is lost.
         Err(StoreProblem::Missing) if !identity.prepared => {
             return new_store(plan, keys, identity, None, None);
         }
@@ -373,7 +374,8 @@ fn as_found(
 
 /// Creates the missing data keys. If every record was read, also discards the keys that no record uses.
 fn tend_keys(plan: Plan<'_>, keys: Keys<'_>, is_verified: bool) -> Result<(), OpenError> {
-    // The records of an outdated store have not been read yet, and still need their keys.
+    // Keep all keys while an old store has rows to merge (`late.rs`), because startup has not read its records, which still need their
+    // keys.
     let is_all = is_verified
         && old_stores(plan.dir)
             .map_err(io_error("listing the directory", plan.dir))?
@@ -450,7 +452,7 @@ fn identify(plan: Plan<'_>) -> Result<Identity, OpenError> {
     let cluster_id = plan.names.cluster_id();
     let node = plan.names.node_name(plan.node);
     let read = match Identity::read(&plan.identity_path()) {
-        // The operator requested a rebuild. The new incarnation makes the file's old contents irrelevant.
+        // With `rebuild`, treat a damaged identity file as missing. The node gets a new incarnation, so it does not need the old contents.
         Err(IdentityError::Damaged { .. }) if plan.rebuild => None,
         read => read?,
     };
@@ -550,7 +552,7 @@ fn look(
         false => heal::prepare(plan, healing, identity.start, is_thorough, stop)?,
     };
     let store = open_store(plan, keys).map_err(|error| unusable(plan, error))?;
-    // Data that the engine recovered after a kill may be only in the page cache.
+    // Sync the store, because data that the engine recovered after the process was killed may be only in the page cache.
     store.sync()?;
     if let Prepared::Replaced(intent) = &prepared {
         heal::finish(
@@ -709,7 +711,7 @@ fn put_aside(plan: Plan<'_>, aside: &Path) -> Result<(), OpenError> {
         ("sequence", plan.sequence_path()),
         ("store", plan.store_path()),
     ] {
-        // With the memory engine, the sequence file alone is not worth keeping.
+        // The memory engine has no store on disk, and its sequence file alone is not worth keeping.
         if !exists(&path)? || plan.engine == Engine::Memory {
             continue;
         }

@@ -47,7 +47,7 @@ fn read_at(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The length in bytes of the complete lines.
+/// The length in bytes of the complete lines at the start of `bytes`, or `None` if there is no complete line.
 fn whole(bytes: &[u8]) -> Option<usize> {
     bytes.iter().rposition(|it| *it == b'\n').map(|at| at + 1)
 }
@@ -80,7 +80,7 @@ impl Files {
         }
     }
 
-    /// Appends lines durably, and returns the new head of the log.
+    /// Appends one line for each event durably, and returns the new head of the log: the number and hash of its last line.
     pub(super) fn append(&mut self, mut events: Vec<Event>) -> io::Result<Head> {
         make_durable(&self.folder)?;
         let mut numbers = numbers(&self.folder)?;
@@ -115,8 +115,8 @@ impl Files {
         let skips = DiskRules::of_process().broken(DiskMutant::AuditNotSynced);
         let written = file.write_all(text.as_bytes());
         if let Err(error) = written.and_then(|()| if skips { Ok(()) } else { file.sync_data() }) {
-            // Remove the lines, or the counts would be logged twice. If this also fails, `recover` continues after the last
-            // complete line.
+            // Remove the lines, because the caller writes its request counts again after a failure, which would log them twice. If
+            // this also fails, `recover` continues after the last complete line.
             let _ = file.set_len(length);
             return Err(error);
         }

@@ -9,7 +9,8 @@ use crate::cipher::sha256;
 
 const HASH: &str = ",\"hash\":\"";
 
-/// The action of the line that records the deletion of old files. Its `about` is the number of the first line that is kept.
+/// The action (`did`) of the line that records the deletion of old files. That line's `about` field is the number of the first line
+/// that is kept.
 pub(super) const DROPPED: &str = "drop_files";
 
 /// The end of a log.
@@ -92,7 +93,7 @@ impl Head {
     }
 }
 
-/// Parses a line, and returns it with the head that it produces. Returns `None` if the line was modified or is corrupt.
+/// Parses a line, and returns it with the head of a log that ends at this line. Returns `None` if the line was modified or is corrupt.
 pub(super) fn parse(bytes: &[u8]) -> Option<(Line, Head)> {
     let (text, end) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(HASH)?;
     let hash = sha256(text.as_bytes());

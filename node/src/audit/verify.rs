@@ -36,7 +36,7 @@ pub struct Summary {
     pub first: u64,
     /// The number of the last line.
     pub last: u64,
-    /// The last line that another log confirms, or 0 if there is none.
+    /// The number of the last line whose hash matches the hash that another node recorded, or 0 if there is none.
     pub witnessed: u64,
 }
 
@@ -44,7 +44,8 @@ pub struct Summary {
 type Witnessed = BTreeMap<String, BTreeMap<u64, BTreeSet<(String, String)>>>;
 
 /// Verifies the logs in these data directories, or in copies of their `audit` folders. The nodes in `replaced` are known to have
-/// started with an empty disk, so hashes that were recorded before their first line belong to an earlier log.
+/// started with an empty disk, so a hash that was recorded before such a node wrote its first line belongs to the node's earlier log,
+/// and is ignored.
 ///
 /// # Errors
 /// If a log cannot be read.

@@ -8,7 +8,8 @@ tokio::task_local! {
     static CALLER: Caller;
 }
 
-/// The source of a request: a user in the access rules, or otherwise a client connection, or the node itself.
+/// The source of a request. This is the user if the access rules identify one, and otherwise the client connection. The node's own
+/// requests use `Caller::NODE`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Caller(u64);
 

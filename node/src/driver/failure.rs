@@ -97,8 +97,8 @@ impl OpenRequest {
         self.answer(Err(failure.refusal(applied)));
     }
 
-    /// Like [`OpenRequest::fail`], for a request whose outcome was waiting for a sync. An outcome of "not
-    /// applied" remains true.
+    /// Like [`OpenRequest::fail`], for a request whose `result` was waiting for a sync. If `result` is an error that says "not
+    /// applied", the caller gets the disk error instead, also with "not applied".
     pub(super) fn fail_with(self, result: Result<Reply, Refusal>, failure: &Failure, leaked: u64) {
         match result {
             Err(refusal) if refusal.applied == Applied::No => self.answer(Err(Refusal {
@@ -144,7 +144,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn the_mutant_reports_a_leaked_write_as_not_applied() {
+    fn the_mutant_reports_a_write_that_reached_a_peer_as_not_applied() {
         use crate::mutant::breaking;
         let mutant = DiskMutant::FailureSaysNotApplied;
         let said = breaking(mutant, || applied(None, 7, 8, false));

@@ -53,7 +53,7 @@ pub(super) struct Group {
     pub(super) life: u64,
     /// The number of writes that the group's steps made. The driver holds the writes themselves as pending writes.
     writes: usize,
-    /// The group's last write to each key. Set from the handover to the pipeline until the store has applied the writes.
+    /// The group's last write to each key. It is set when the group is handed to the pipeline, and the commit stage takes it.
     pub(super) batch: Option<Arc<Vec<Write>>>,
     pub(super) sequence: BatchSequence,
     pub(super) outputs: Vec<Output>,
@@ -97,8 +97,8 @@ impl Group {
         self.held() == 0
     }
 
-    /// Whether the group must be handed over before more events are stepped. An empty group is never full: it
-    /// is not handed over, so the driver would wait forever.
+    /// Whether the group must be handed to the pipeline before more events are stepped. An empty group never counts as full, because
+    /// the driver does not hand over empty groups and would wait forever.
     pub(super) fn is_full(&self) -> bool {
         !self.is_empty() && (self.events >= GROUP_EVENTS_MAX || self.bytes >= GROUP_BYTES_MAX)
     }

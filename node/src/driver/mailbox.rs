@@ -1,11 +1,12 @@
 //! The queues in which events wait for the driver thread.
 //!
-//! Each caller has its own queue of requests, and the driver serves the queues in turn. A caller may use half of the
-//! capacity for requests, or as much as the other callers leave free. Further requests are rejected immediately. One
-//! caller's backlog therefore neither delays other callers nor causes their requests to be rejected.
+//! Each caller has its own queue of requests, and the driver serves the queues in turn. A caller may use at most half
+//! of the request capacity that the other callers leave free. Further requests are rejected immediately. One caller's
+//! backlog therefore neither delays other callers nor causes their requests to be rejected.
 //!
 //! Peer messages have a separate queue with its own byte limit. When it is full, the link waits, which slows the sender
-//! down. All other events are bounded by their causes: one cancellation per request, and one report per group.
+//! down. Other events need no limit, because their causes bound their number. For example, each request is cancelled at
+//! most once.
 //!
 //! Requests and messages that wait for a prefetch count against the same limits.
 
@@ -45,9 +46,9 @@ pub(super) enum Mail {
     },
     /// Any other event, which is passed to the core unchanged.
     Event(Event),
-    /// A subscription to the tips of a keyspace.
+    /// A subscription to the tips of a keyspace: the positions up to which its change streams may read (`tips.rs`).
     Listen(ChangeSource, tokio::sync::watch::Sender<NewestTip>),
-    /// A group could not be made durable.
+    /// A group commit could not be made durable.
     Failed(Failure),
     /// The sender is notified when the effects of all earlier events have been carried out.
     Flush(oneshot::Sender<()>),
@@ -239,7 +240,7 @@ impl Mailbox {
         self.lock().shares.give_back(caller, weight(request));
     }
 
-    /// Returns the capacity of peer messages that the driver has handled.
+    /// Frees `room` bytes of capacity, which were occupied by peer messages that the driver has now handled.
     pub(super) fn free_room(&self, room: usize) {
         self.room.add_permits(room);
     }
@@ -486,7 +487,7 @@ mod tests {
         assert_eq!(next(&mailbox, 4), [None, None, Some(0), Some(100)]);
         mailbox.cancel(greedy, OpId(1));
         assert_eq!(next(&mailbox, 4), [None, Some(2), Some(101), Some(3)]);
-        // The driver has already taken this request, so the replica must be notified.
+        // The driver has already taken this request, so cancelling it queues an event for the replica: the `None` below.
         mailbox.cancel(greedy, OpId(3));
         assert_eq!(next(&mailbox, 2), [None, Some(4)]);
     }

@@ -10,9 +10,10 @@
 //! still releasing an earlier group. A reply therefore does not wait for a further thread to wake, and the second
 //! thread runs only while both stages have work.
 //!
-//! The sequence file is written after the batch that it counts is on stable storage, while the next batch is being
-//! synced. If the file were written concurrently with its own batch, a power cut could keep the file and lose the
-//! batch. Every later startup would then treat the store as truncated, although no vote had left the node.
+//! The *sequence file* holds a copy of the store sequence, a counter in the store that increases as the node writes.
+//! The file is written after the batch with that value is on stable storage, while the next batch is being synced. If
+//! the file were written concurrently with that batch, a power cut could keep the file and lose the batch. Every later
+//! startup would then treat the store as truncated, although no vote had left the node.
 
 use std::collections::VecDeque;
 use std::io;
@@ -57,7 +58,7 @@ pub(super) struct GroupProgress {
     pub(super) unrecoverable: Mutex<Vec<ShardId>>,
     /// The time ranges in which the replica may have lost writes, updated at the same time.
     pub(super) gaps: Mutex<Vec<Gap>>,
-    /// The most recent failure that ended a life of the replica.
+    /// The most recent failure that ended a *life* of the replica: the period from opening the replica until a disk failure.
     failure: Mutex<Option<Failure>>,
 }
 
@@ -116,7 +117,8 @@ pub(super) struct Pipeline {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// A group that has left the commit stage. If it has tips, it comes with a snapshot taken right after its commit.
+/// A group that has left the commit stage. If it has positions for change streams to publish (`tips.rs`), it comes with a snapshot
+/// taken right after its commit.
 type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
 
 struct Stages {
@@ -136,7 +138,8 @@ struct Queues {
 }
 
 impl Queues {
-    /// Whether a thread can start on the next commit. A release stage that hangs stops the commits, which bounds the memory.
+    /// Whether a thread can start on the next commit. Commits pause while too many groups wait for the release stage, which bounds the
+    /// memory if that stage hangs.
     fn can_commit(&self) -> bool {
         !self.is_committing
             && !self.to_commit.is_empty()
@@ -393,7 +396,8 @@ impl Releaser {
 
     fn release(&mut self, (mut group, view): Committed) {
         let number = group.number;
-        // This group fails even if it is durable, if an earlier group of the same life has failed in the release stage.
+        // If the replica's current life has already failed, for example in the release of an earlier group, fail this group too, even
+        // if it is durable.
         let failed_before = || self.shared.progress.failure_of(group.life);
         group.failed = group.failed.take().or_else(failed_before);
         if group.failed.is_none() {

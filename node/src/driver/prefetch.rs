@@ -1,14 +1,16 @@
 //! Prefetching: an event waits here, outside the core, until the records that its step reads are in memory.
 //!
-//! The core predicts the reads of each event. If the cache holds all of them, and no earlier event of the same lane is
-//! waiting, the driver steps the event immediately. Otherwise the event gets a *ticket*, and passes through these stages:
+//! Events that must be stepped in the order of their arrival, such as the requests for one key, share a *lane*. The
+//! core predicts the reads of each event. If the cache holds all of them, and no earlier event of the same lane is
+//! waiting, the driver steps the event immediately. Otherwise the event gets a *ticket*, and passes through these
+//! stages:
 //!
 //! 1. Its missing reads join a queue. [`Prefetch::dispatch`] passes them to the pool.
 //! 2. [`Prefetch::collect`] puts the results in the cache, which holds them for the event.
 //! 3. When the event is the first of its lane, [`Prefetch::next_ready`] repeats the prediction. If records are still
 //!    missing, the event returns to stage 1.
 //!
-//! An event that is not the first of its lane already loads its single records, so the reads of one lane overlap.
+//! An event that is not yet the first of its lane already loads individual records, but not key ranges, so the reads of one lane overlap.
 //!
 //! # Reading order
 //!
@@ -298,12 +300,12 @@ impl Prefetch {
         self.requests.len() + self.forwards.len()
     }
 
-    /// A ticket that is later than those of all events so far.
+    /// Returns a *barrier*: a ticket that is later than the tickets of all events so far.
     pub(super) fn barrier(&self) -> Ticket {
         self.next_ticket
     }
 
-    /// Whether all events before a barrier have left.
+    /// Whether no event that arrived before the barrier is still waiting.
     pub(super) fn has_passed(&self, barrier: Ticket) -> bool {
         self.waiting.keys().next().is_none_or(|it| *it >= barrier)
     }
@@ -383,7 +385,8 @@ impl Prefetch {
                 self.candidates.push_back(ticket);
             }
         } else if waiting.queue.is_none() {
-            // An event that holds pages uses a separate queue. Otherwise it could queue behind an event that waits for those pages.
+            // Only a limited number of events may hold pages (loaded key ranges). An event that already holds some uses the `Node`
+            // queue, which is exempt from that limit. Otherwise it could queue behind an event that waits for it to release its pages.
             let source = match self.cache.has_pages(ticket) {
                 true => Source::Node,
                 false => waiting.work.source(),
@@ -422,7 +425,7 @@ impl Prefetch {
         self.loads.len()
     }
 
-    /// The first event of the next queue that can start a read.
+    /// Goes through the queues in round-robin order, and returns the next queue whose first event can start a read, with that event.
     fn next_in_turn(&self) -> Option<(Source, Ticket)> {
         let may_scan = self.cache.page_holders() < PREFETCH_SCANS_MAX;
         let later = (Bound::Excluded(self.served), Bound::Unbounded);
@@ -436,7 +439,8 @@ impl Prefetch {
         })
     }
 
-    /// Takes the next read of an event that has left its queue. Returns the read unless the record is loaded or being loaded.
+    /// Takes the next read of an event that has left its queue, and returns it for the pool. Returns `None` if the record is already
+    /// loaded or being loaded, or if a memory limit forbids the read.
     fn start_read(&mut self, ticket: Ticket) -> Option<(LoadId, Read)> {
         let is_too_early = self.bytes >= PREFETCH_AHEAD_BYTES_MAX && !self.is_first(ticket);
         let waiting = self.waiting.get_mut(&ticket)?;

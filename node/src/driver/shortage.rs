@@ -1,4 +1,4 @@
-//! Decides what a node still accepts while its free disk space is below the reserve.
+//! Decides what a node still accepts while its free disk space is below the *reserve*, the space that the node tries to keep free.
 //!
 //! | Free space | Rejected or dropped |
 //! | --- | --- |
@@ -28,7 +28,8 @@ pub(super) fn adds_data(command: &Command) -> bool {
     }
 }
 
-/// Whether a message can bring data. The core tolerates its loss, and fetches the data again later.
+/// Whether a peer's message can add data to the store. It is safe to drop such a message, because the core tolerates lost messages and
+/// fetches the data again later.
 pub(super) fn brings_data(message: &Message) -> bool {
     match message {
         Message::Relayed(envelope) => brings_data(&envelope.message),
@@ -47,7 +48,7 @@ pub(super) fn brings_data(message: &Message) -> bool {
     }
 }
 
-/// Whether the messages that bring data are dropped.
+/// Whether free space is so low that the node also drops the peer messages that add data.
 pub(super) fn is_severe((free, reserve): Shortage) -> bool {
     free < reserve / 4 * 3
 }

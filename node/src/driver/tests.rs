@@ -1,5 +1,6 @@
-//! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover
-//! the commit threads, messages to peers, prefetching, tips for change streams, and disk mutants.
+//! Tests of the driver on a single-node cluster, with a store whose disk the test controls. The submodules cover the
+//! commit threads, messages to peers, prefetching, the positions up to which change streams may read (tips), and
+//! deliberate bugs in disk handling (mutants).
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -467,13 +468,13 @@ async fn many_writes_share_few_syncs() {
 }
 
 #[tokio::test]
-async fn the_last_group_before_a_stop_is_stored_with_its_bookkeeping() {
+async fn the_last_group_before_a_stop_is_stored_with_its_log_positions_and_store_sequence() {
     let fixture = Fixture::new();
     let driver = fixture.start();
     let handle = driver.handle();
     put(&handle, "first", Level::Eventual).await.unwrap();
     fixture.store.set(Disk::Hangs);
-    // The first of these writes blocks the disk, so the second stays in the open group.
+    // The sync of the first of these writes hangs, so the second write stays in the open group.
     let mut writes = Vec::new();
     for entries in 2..=3 {
         let writer = handle.clone();
@@ -627,7 +628,7 @@ async fn a_node_recovers_and_votes_after_running_out_of_file_descriptors() {
 }
 
 #[tokio::test]
-async fn a_read_error_disables_the_disk_until_a_restart_and_the_node_keeps_its_vote() {
+async fn a_read_error_stops_writes_until_a_restart_after_which_the_node_still_votes() {
     const EIO: i32 = 5;
     let fixture = Fixture::new();
     let driver = fixture.start();

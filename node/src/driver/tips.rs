@@ -49,13 +49,14 @@ impl fmt::Debug for Tip {
 }
 
 impl Tip {
-    /// The current staleness. It includes the age of the tip, because a driver that hangs does not replace its last
-    /// tip.
+    /// How far the tip's timestamps are behind the present. This includes the age of the tip, because a driver that hangs does not
+    /// replace its last tip.
     pub(crate) fn staleness(&self, now: Now) -> Option<Duration> {
         Some(self.resolved.staleness? + now.monotonic.saturating_sub(self.at))
     }
 
-    /// Returns this tip limited to the timestamps `until`, for one node's share of a page.
+    /// Returns a copy of this tip that ends no later than `until`, and whose pages have about `room` bytes. It is used when several
+    /// nodes each contribute some shards to one page.
     pub(crate) fn between(&self, from: &Context, until: &Context, room: usize) -> Arc<Tip> {
         let mut resolved = self.resolved.between(from, until);
         // The staleness grows by the amount by which the timestamps were lowered.
@@ -82,12 +83,12 @@ impl Tip {
         self.with_store(|store| changes::read(store, &self.resolved, from, ends, self.room))
     }
 
-    /// Reads one page of changes as they were logged. May wait for the disk.
+    /// Like `read`, but returns every change of every log entry in the form in which it was logged. May wait for the disk.
     pub(crate) fn read_log(&self, from: (&Cursor, &Filter)) -> Result<Page, ChangesError> {
         self.with_store(|store| changes::read_log(store, &self.resolved, from, self.room))
     }
 
-    /// Finds the rows that expire. Scans all rows, but stops once `by` has no strong reference.
+    /// Finds the rows that have an expiry time. Scans all rows, but stops early if the caller drops the `Arc` behind `by`.
     pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
         self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))
     }
@@ -153,7 +154,8 @@ impl Listeners {
         self.all.is_empty()
     }
 
-    /// Whether any listener uses a level other than `stable`. Faster heartbeats do not help that level.
+    /// Whether any listener uses a level other than `stable`. The driver asks the core for faster heartbeats only for such listeners,
+    /// because they do not help level `stable`.
     pub(super) fn are_eager(&self) -> bool {
         self.all.iter().any(|it| it.source.1 != ChangeLevel::Stable)
     }

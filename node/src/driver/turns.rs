@@ -1,6 +1,6 @@
 //! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each
-//! effect immediately or adds it to the open group. An event whose records are not in memory is stepped in a later turn
-//! (`prefetch.rs`).
+//! effect immediately or adds it to the *open group*, which collects the writes and outputs of the next group commit.
+//! An event whose records are not in memory is stepped in a later turn (`prefetch.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub(super) struct Turns {
     prefetch: Prefetch,
     /// The replica's background tasks that have become due in this turn.
     tasks: Vec<BackgroundTask>,
-    /// Flushes that wait for the events before their barrier.
+    /// Pending calls of `DriverHandle::flush`. Each waits until no event with an earlier ticket is waiting for a prefetch.
     flushes: VecDeque<(Ticket, oneshot::Sender<()>)>,
     /// The mailbox capacity of the peer messages that were handled in this turn.
     freed_room: usize,
@@ -82,7 +82,7 @@ pub(super) struct Turns {
     is_listening: bool,
     /// The peers whose link is up.
     links: BTreeSet<NodeId>,
-    /// The configuration that supplied the topology in `config`, unless the topology came from the file.
+    /// The last cluster configuration that was passed to the replica, if any. It is passed again after the replica is reopened.
     configuration: Option<Arc<Configuration>>,
     /// Messages from the node to itself that did not have to wait for a sync.
     to_self: VecDeque<Envelope>,
@@ -160,7 +160,8 @@ impl Turns {
                 .take(&mut mail, room, Some(self.patience()));
             let progress = &self.shared.progress;
             let durable = progress.durable.load(Ordering::Acquire);
-            // A vote also needs the sequence file, so writes stay pending until their group is released.
+            // Writes stay pending until their group is released, not only durable. A vote that depends on them also needs the sequence
+            // file, which the release stage writes.
             let released = progress.released.load(Ordering::Acquire);
             let prefetch = &mut self.prefetch;
             let stored = |family, key: &[u8], value| prefetch.written(family, key, value);
@@ -286,7 +287,7 @@ impl Turns {
         }
     }
 
-    /// Adds the flushes whose earlier events have been stepped to the open group.
+    /// Moves each flush to the open group once all events that arrived before the flush have been stepped.
     fn finish_flushes(&mut self) {
         while let Some((barrier, _)) = self.flushes.front()
             && self.prefetch.has_passed(*barrier)
@@ -298,7 +299,7 @@ impl Turns {
         }
     }
 
-    /// Returns this turn's capacity to the mailbox, and reports its reads.
+    /// Frees the mailbox capacity of the peer messages that this turn handled, and reports the turn's store reads for metrics.
     fn report(&mut self) {
         let room = std::mem::take(&mut self.freed_room);
         self.shared.mailbox.free_room(room);
@@ -346,7 +347,7 @@ impl Turns {
             }
             Event::Configuration(chosen) => self.configuration = Some(Arc::clone(chosen)),
             Event::Listening(listens) => self.is_listening = *listens,
-            // The core has not seen the request.
+            // The request was still waiting for a prefetch, so the core has not seen it and needs no cancellation.
             Event::Cancelled { id } if self.prefetch.cancel(*id).is_some() => return,
             // The request has already been answered.
             Event::Cancelled { id } if self.waiting.remove(id).is_none() => return,
@@ -508,8 +509,8 @@ impl Turns {
         }
     }
 
-    /// Completes the open group with the replica's bookkeeping, and opens the next group. Every group that goes to the pipeline must
-    /// come from here, because a batch without its bookkeeping corrupts the store.
+    /// Completes the open group with the replica's bookkeeping (its log positions and store sequence), and opens the next group. Every
+    /// group that goes to the pipeline must come from here, because a batch without its bookkeeping corrupts the store.
     fn close_group(&mut self) -> Group {
         if let Some(replica) = &mut self.replica {
             let store = Overlay::new(&*self.shared.store, &self.pending);
@@ -521,7 +522,7 @@ impl Turns {
         std::mem::replace(&mut self.open, next)
     }
 
-    /// Adds the tips that are due to the open group, just before the group is handed over.
+    /// Adds any due *tips* (positions up to which change streams may read) to the open group, just before the group is handed over.
     fn add_tips(&mut self) {
         if self.listeners.is_empty() && !self.is_listening {
             return;
@@ -621,7 +622,7 @@ impl DiskProgress for Turns {
 
 /// Disk failures and recovery.
 impl Turns {
-    /// Ends the life of the replica, and discards all effects that are not yet durable.
+    /// Ends the replica's *life*, the period since it was last opened: discards the replica and all effects that are not yet durable.
     fn on_failed(&mut self, failure: Failure) {
         if failure.life != self.open.life || self.failure.is_some() {
             return;

@@ -11,7 +11,7 @@ use hansa_consistency::port::{Damaged, Family, Reader};
 /// because it is never used.
 pub(super) struct CancellableReader<'a> {
     pub(super) reader: &'a dyn Reader,
-    /// Has no strong reference once the caller has stopped waiting.
+    /// Points to an `Arc` that the caller holds while it waits. Scans end when that `Arc` is dropped.
     pub(super) by: Weak<()>,
 }
 

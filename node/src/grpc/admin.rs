@@ -234,7 +234,7 @@ pub trait Links: Send + Sync + 'static {
     async fn set(&self, change: LinkChange) -> Result<u32, String>;
 }
 
-/// The service `hansa.v1.Admin` of a demo: links only.
+/// The service `hansa.v1.Admin` of `hansa demo`. It only cuts and heals the network links between regions, and rejects all other calls.
 struct LinkAdmin {
     links: Arc<dyn Links>,
 }

@@ -29,7 +29,7 @@ impl KvService {
     }
 }
 
-/// Implements a unary method by serving its request as the body of a Pipe request.
+/// Implements a unary method with the handler that also serves the requests of a `Kv.Pipe` stream.
 macro_rules! unary {
     ($service:ident, $request:ident, $call:ident) => {{
         let shown = credentials_of(&$request);

@@ -5,8 +5,9 @@
 //! and reads further requests only while fewer than [`PIPE_IN_FLIGHT_MAX`](crate::limits::PIPE_IN_FLIGHT_MAX) are open.
 //! When the connection closes, the open requests are dropped, which cancels them.
 //!
-//! An unreadable request ends the stream after all earlier requests are answered. The stream also ends if a topology change forbids
-//! sending some keys to this node. Clients learn the new topology from the hello of their next Pipe.
+//! An unreadable request ends the stream after all earlier requests are answered. The stream also ends if a topology
+//! change forbids sending some keys to this node. The first reply of every Pipe is a *hello*, which lists the regions
+//! that serve such keys, so clients learn the new routing from their next Pipe.
 //!
 //! Reads that wait for changes have their own limit, so they never keep other requests from being read. Cancellations
 //! and pings are read even when the Pipe is full.
@@ -54,7 +55,8 @@ fn waits(request: &v1::PipeRequest) -> bool {
 /// The reply stream of one Pipe, whose requests arrive on `S`.
 pub(super) struct Replies<S> {
     edge: Arc<Edge>,
-    /// Checked against the rules for each request, so that a revocation applies to an open Pipe without ending it.
+    /// The client's credentials. They are checked against the access rules for each request, so that a revocation applies to an open
+    /// Pipe without ending it.
     shown: Arc<Credentials>,
     requests: S,
     /// The client has closed its side.
@@ -64,11 +66,12 @@ pub(super) struct Replies<S> {
     in_flight: HashMap<u64, InFlight>,
     /// The number of requests in flight that may wait for changes.
     waiting: usize,
-    /// A request that arrived while the Pipe was full. Nothing more is read until it has begun.
+    /// A request that arrived while the Pipe was full. No further request is read until this request has been started.
     held: Option<v1::PipeRequest>,
     /// The number of requests read since this task last yielded.
     begun: usize,
-    /// Each Pipe has its own capacity, so that a client that does not read its replies blocks only its own batches.
+    /// Limits the keys that `BatchGet` requests read concurrently. Each Pipe has its own limit, so that a client that does not read
+    /// its replies blocks only its own batches.
     batch_capacity: Arc<BatchCapacity>,
     /// The final status, which is sent after all open requests are answered.
     last: Option<Status>,
@@ -297,7 +300,8 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
                 Poll::Ready(None) | Poll::Pending => break,
             }
         }
-        // The request stream wakes this task only if it was polled until it returned `Pending`.
+        // If reading stopped at `PIPE_TURN_MAX`, the request stream has not returned `Pending` and will not wake this task. The task
+        // therefore wakes itself.
         if std::mem::take(&mut this.begun) == PIPE_TURN_MAX {
             context.waker().wake_by_ref();
         }

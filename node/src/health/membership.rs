@@ -37,8 +37,9 @@ impl<'a> Membership<'a> {
     pub fn of(replies: impl Iterator<Item = &'a StatusReply>) -> Membership<'a> {
         let replies: Vec<&StatusReply> = replies.collect();
         let candidates = replies.iter().copied().filter(|it| !it.removed);
-        // A node that has not been added yet uses its own topology file and stays in the state `asking`. Version 0.1.0 reports
-        // neither its configuration version nor its removal, but a removed node has no peers.
+        // Rank the replies to find the newest configuration. Nodes in the state `asking` rank lowest, because a node that has not been
+        // added yet stays in that state and reports its own topology file. The number of peers breaks ties, because version 0.1.0
+        // reports neither its configuration version nor its removal, but a removed node has no peers.
         let rank = |it: &StatusReply| {
             let is_admitted = it.standing() != Standing::Asking;
             (
@@ -50,7 +51,7 @@ impl<'a> Membership<'a> {
         };
         let newest = candidates.clone().max_by_key(|it| rank(it));
         let mut members = NodesByName::new();
-        // Replies of equal rank are equally authoritative.
+        // Collect the members from all replies that share the highest rank.
         for reply in candidates.filter(|it| Some(rank(it)) == newest.map(rank)) {
             members.insert(&reply.node, (&reply.region, false));
             for peer in &reply.peers {
@@ -62,7 +63,8 @@ impl<'a> Membership<'a> {
                 *up |= peer.reachable && peer.votes && !peer.evicted;
             }
         }
-        // A node's own reply overrides those of its peers: a node that is cut off votes, but cannot serve strong requests.
+        // A node's own reply overrides what its peers report about it. A node that cannot reach a quorum counts as down, even if its
+        // state is `voting`.
         for reply in replies {
             if let Some((_, up)) = members.get_mut(reply.node.as_str()) {
                 *up = reply.standing() == Standing::Voting && reply.strong_available;
@@ -91,8 +93,8 @@ impl<'a> Membership<'a> {
         }
     }
 
-    /// Returns the name of the state of the node that sent a reply. A node that trusts its store reports `Voting` even if no
-    /// quorum includes it.
+    /// Returns the name of the state of the node that sent a reply. The name also depends on the node's role, because a node with an
+    /// intact store reports `Voting` even if no quorum includes it.
     pub fn state_of(&self, reply: &StatusReply) -> &'static str {
         match (reply.standing(), self.role_of(reply)) {
             (_, Role::Removed) => "removed",

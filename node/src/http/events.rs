@@ -2,9 +2,10 @@
 //! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 //!
 //! Each reply is one event, whose `id` is the cursor. A browser sends the last ID when it reconnects, so it resumes
-//! automatically. After a status other than 200, a browser hides the response from the page and never reconnects. An error
-//! is therefore sent as an event named `refused`. Only a client that does not accept `text/event-stream`, such as plain
-//! `curl`, gets the status of a permanent error at the start.
+//! automatically. After a status other than 200, a browser hides the response from the page and never reconnects. An
+//! error is therefore sent as an event named `refused`. The exception is a client that does not accept
+//! `text/event-stream`, such as plain `curl`. It gets an HTTP error status if its request fails permanently before the
+//! first event.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -98,7 +99,7 @@ pub(super) fn are_accepted(headers: &HeaderMap) -> bool {
 
 /// Whether the same request will fail again until the client or an operator changes something.
 fn is_permanent(failure: &Failure) -> bool {
-    // A cursor from a node whose clock is ahead becomes valid with time.
+    // `ClockOutOfBounds` is temporary despite its status of 400: a cursor from a node whose clock is ahead becomes valid with time.
     !matches!(failure.http_status(), 429 | 500..) && !failure.has_reason(Reason::ClockOutOfBounds)
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn call(
     gateway.answer(served)
 }
 
-/// Middleware for the probes. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
+/// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
 pub(crate) async fn metrics_gate(
     State(edge): State<Arc<Edge>>,
     request: Request,
@@ -145,9 +145,10 @@ impl Gateway {
         if !bodies.is_some_and(|it| it.fields().any(|field| field.name() == call)) {
             return Err(unknown(call));
         }
-        // Protobuf cannot distinguish a missing value from an empty one, but JSON can.
+        // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
-        // Parse the request as the body of a Pipe request, so that every call that a Pipe supports is also served here.
+        // Parse the request as the body of a request on the streaming call `Kv.Pipe`, so that every call that a Pipe supports is also
+        // served here.
         let piped = self
             .messages
             .read::<v1::PipeRequest>("PipeRequest", json!({ call: request }));
@@ -209,7 +210,8 @@ impl Gateway {
             .map_err(Failure::internal)
     }
 
-    /// Counts a request that arrived on a connection which is reserved for probes, and returns its error.
+    /// Counts the rejection of a client request that arrived on a connection reserved for `/metrics` and `/healthz` (`probes.rs`), and
+    /// returns the error for that request.
     pub(super) fn too_many_connections(&self) -> Failure {
         self.edge.metrics.connection_refused("metrics");
         Failure::rejected(

@@ -3,8 +3,9 @@
 //! - Cross-site request forgery: a page can submit a plain form to any server. Calls must therefore have the content
 //!   type `application/json`, for which a browser first sends a preflight request, which the node rejects.
 //! - DNS rebinding: a page can point its own host name at this node, and the browser then treats both as one origin. A
-//!   request from a page must therefore address the node by IP address or as `localhost`. Browsers mark every call that
-//!   comes from a page, but not a same-origin `GET`. For changes and rows, the rule therefore applies to all clients.
+//!   request from a page must therefore address the node by IP address or as `localhost`. Browsers add an `Origin`
+//!   header to every request from a page, except a same-origin `GET`. For the `GET` paths `/v1/changes` and `/v1/rows`,
+//!   the rule therefore applies to all clients.
 //!
 //! The settings `allowed_hosts` and `allowed_origins` add exceptions. Responses to an allowed origin have the headers of
 //! [CORS](https://fetch.spec.whatwg.org/#http-cors-protocol).
@@ -56,7 +57,7 @@ pub(super) async fn guard(
     }
     if let Some(origin) = origin {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        // For client certificates, and for the cookies of a proxy.
+        // Let the page send credentials: a client certificate, or the cookies of a proxy.
         headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, text("true"));
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, text("etag, retry-after"));
     }

@@ -38,7 +38,7 @@ pub(super) async fn wrong_method(Path((service, call)): Path<(String, String)>) 
         ("kv", _) => format!("{{{row}}}"),
         _ => "{}".to_owned(),
     };
-    // Users of other key-value stores may put the key where the call's name belongs.
+    // Users of other key-value stores may put the key where the call's name belongs, so the example shows `get` for any unfamiliar name.
     let known = ["get", "put", "update", "scan", "delete", "members"].contains(&&*call);
     let call = match service == "kv" && !known {
         true => "get",

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::json::{Messages, words};
 
-/// The calls of `Admin` and `Cluster` that are served.
+/// The calls of the services `Admin` and `Cluster` that the gateway serves over HTTP.
 pub(super) const ADMIN_CALLS: [&str; 7] = [
     "status",
     "check",
@@ -18,7 +18,7 @@ pub(super) const ADMIN_CALLS: [&str; 7] = [
     "apply_topology",
 ];
 
-/// The whole document.
+/// Builds the OpenAPI document that `/openapi.json` serves.
 pub(super) fn document(messages: &Messages) -> Value {
     let mut schemas = BTreeMap::new();
     let mut paths = serde_json::Map::new();

@@ -1,7 +1,8 @@
 //! Keeps `/healthz` and `/metrics` available when event streams or other clients hold all ordinary connections.
 //!
 //! The listener then accepts connections into a small reserve (`server/connections.rs`). A connection in the reserve is
-//! closed after one request, and `http/guard.rs` rejects that request unless it is a probe.
+//! closed after one request, and `http/guard.rs` rejects that request unless it is a *probe*: a request for `/healthz`
+//! or `/metrics`.
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::HeaderValue;

@@ -72,7 +72,8 @@ async fn metrics_page(State((metrics, health)): State<Shared>) -> impl IntoRespo
     }
 }
 
-/// With `?level=strong`, also checks that level. Load balancers need a stricter check than liveness probes, which restart nodes.
+/// Serves `/healthz`. With a query such as `?level=strong`, the node must also be able to serve that level. Load balancers need this
+/// stricter check. Liveness probes omit the level, because their failure restarts the node.
 async fn health_page(
     State((_, health)): State<Shared>,
     RawQuery(query): RawQuery,

@@ -79,7 +79,8 @@ impl Metrics {
         ];
         let count = self.operations.get_or_create_owned(&counted);
         let [timed @ .., _] = counted;
-        // Rejections are often immediate, so they would distort the latency.
+        // Record the latency only of successful requests that do not wait for changes. Rejections are often immediate, so they would
+        // distort it.
         let is_timed = outcome == "ok" && !WAITS.contains(&command);
         Series {
             labels,

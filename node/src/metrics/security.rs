@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 
 use super::{PeerLabels, put};
 
-/// [`METRICS`](super::METRICS) describes each metric.
+/// The security metrics of a node. [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
 pub(crate) struct SecurityMetrics {
     pub(crate) access_version: Gauge,

@@ -14,7 +14,7 @@ use super::{PeerLabels, put};
 /// The commands that wait for changes. Their latency does not reflect the node's performance.
 pub(crate) const WAITS: [&str; 2] = ["changes", "pull"];
 
-/// [`METRICS`](super::METRICS) describes each metric.
+/// The metrics of change streams and consumers. [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
 pub(crate) struct StreamMetrics {
     waiting: Gauge,
@@ -57,7 +57,7 @@ impl StreamMetrics {
         OpenStreamGuard(&self.waiting)
     }
 
-    /// Counts a request of a stalled reader.
+    /// Counts a change stream request whose reader is *stalled*: its cursor is old and does not advance.
     pub(crate) fn count_stalled(&self, keyspace: &str, level: &str) {
         let labels = vec![
             ("keyspace", keyspace.to_owned()),

@@ -29,7 +29,7 @@ pub(crate) struct Verdict {
     pub(crate) has_other_damage: bool,
 }
 
-/// [`METRICS`](super::METRICS) describes each metric.
+/// The metrics of the scrub and of repair, and the damage that the scrub has found. [`METRICS`](super::METRICS) describes each metric.
 #[derive(Default)]
 pub(crate) struct VerificationMetrics {
     pub(crate) scrub_bytes: Counter,
@@ -38,7 +38,8 @@ pub(crate) struct VerificationMetrics {
     store_damaged: Gauge,
     /// A description of the damage that repair cannot fix, for the node's status.
     damage: Mutex<Option<String>>,
-    /// The last full-speed check: its result, its end time, and how long the result counts as recent.
+    /// The last check of the files that ran at full speed, without the scrub's rate limit: its result, its end time, and how long the
+    /// result counts as recent.
     verdict: Mutex<Option<(Verdict, Instant, Duration)>>,
     /// Whether a peer is waiting for a full-speed check.
     pub(crate) is_check_wanted: AtomicBool,

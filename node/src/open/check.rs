@@ -1,7 +1,8 @@
 //! Decides which records the node verifies at startup.
 //!
-//! Startup normally reads only the `meta` family, whose size does not depend on the number of rows. It holds the state
-//! that every vote depends on: the store sequence, the clock's upper bound, log positions, seals and the configuration.
+//! Startup normally reads only the column family `meta`, whose size does not depend on the number of rows. It holds the
+//! state that every vote depends on: the store's write counter, the clock's upper bound, the positions and agreed ends
+//! of the replication logs, and the configuration.
 //!
 //! The other families grow with the data, and are safe to verify later. A vote on a row first reads the row's acceptor
 //! state, and every read verifies a checksum. A damaged record therefore never leads to a vote or to a reply with wrong

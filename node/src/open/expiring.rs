@@ -1,8 +1,8 @@
 //! Rejects a topology file that removes the time to live of a counter, set or map keyspace.
 //!
 //! A counter that stops expiring would count expired increments again. `hansa topology apply` rejects such a change by
-//! comparing two topologies, but a node has no copy of its previous file. It therefore lists the keyspaces in
-//! `DATA/expiring`, one name per line.
+//! comparing two topologies, but a node has no copy of its previous file. The node therefore lists the keyspaces of
+//! those types that have a time to live in `DATA/expiring`, one name per line.
 
 use std::collections::BTreeSet;
 use std::{fs, io};
@@ -19,7 +19,8 @@ pub(super) fn check_and_record(plan: Plan<'_>) -> Result<(), OpenError> {
         read => read.map_err(io_error("reading", &path))?,
     };
     let before: BTreeSet<&str> = text.lines().collect();
-    // An applied topology was checked when it was applied, and may have dropped a keyspace and created it again.
+    // Check only a topology file (version 0). A topology from `hansa topology apply` was checked by that command, and may validly have
+    // dropped a keyspace and created it again without a time to live.
     let now = match plan.names.version() {
         0 => plan.names.expiring_keyspaces(),
         _ => BTreeSet::new(),

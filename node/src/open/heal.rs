@@ -5,8 +5,8 @@
 //!
 //! # Steps
 //!
-//! 1. The file `DATA/healing` records the remedy. A startup after a crash repeats the remaining steps, because the replaced tables no
-//!    longer show the damage.
+//! 1. The file `DATA/healing` records which data to discard. A startup after a crash repeats the remaining steps,
+//!    because the replaced tables no longer show the damage.
 //! 2. The tables are replaced. Their files move to `DATA/damaged-START`.
 //! 3. The rows of the affected shards are copied to a store in that directory. After the node is readmitted, it merges the writes that
 //!    no peer had from that store, and deletes the store (`late.rs`).
@@ -92,7 +92,8 @@ pub(super) fn prepare(
     let is_missing = tables.iter().any(|it| !it.path.exists());
     let is_free =
         remedy.cure == Some(Cure::Discard(Discard::default())) && remedy.only_copy.is_empty();
-    // An operator may be able to put a missing file back.
+    // Without `--rebuild`, heal only if peers have all the discarded data and no file is missing. An operator may be able to put a
+    // missing file back.
     let cure = remedy
         .cure
         .clone()

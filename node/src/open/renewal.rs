@@ -75,7 +75,7 @@ impl Renewal {
         match Renewal::read(&path).map_err(io_error("reading", &path))? {
             Some(Ok(renewal)) => Ok(Some(renewal)),
             None => Ok(None),
-            // The peers will report the eviction again.
+            // With `rebuild`, delete a damaged renewal file. This is safe because the peers will report the eviction again.
             Some(Err(_)) if plan.rebuild => {
                 let removed = fs::remove_file(&path);
                 removed.map_err(io_error("removing", &path)).map(|()| None)
@@ -98,7 +98,8 @@ impl Renewal {
     /// Marks the new store as complete, so that the next startup uses it as it is.
     pub(super) fn finish(&self, plan: Plan<'_>) -> Result<(), OpenError> {
         let (file, aside) = (plan.dir.join(FILE), self.aside(plan));
-        // Do not merge again after a disk was lost or restored, and do not merge from an in-memory store.
+        // Schedule a merge only if the old store's directory exists and has not been merged yet. The directory is missing after a disk
+        // loss or with an in-memory store, and may already be merged after a disk was restored.
         let is_new = exists(&aside)? && !exists(&aside.join(MERGED))?;
         let done = match is_new {
             true => fs::rename(&file, aside.join(LATE)).and_then(|()| sync_names(&aside)),

@@ -5,13 +5,14 @@
 //!
 //! # Why a prefetched value is never stale
 //!
-//! A step reads the pending writes first, then this cache, and then the store. A write leaves the pending writes only
-//! after the store has applied it, and [`Cache::written`] sees it at that moment.
+//! A step first reads the *pending* writes, which are not yet durable, then this cache, and then the store. A write
+//! leaves the pending writes only after the store has applied it, and [`Cache::written`] sees it at that moment.
 //!
-//! A pin or page exists before its read starts. Each write that the read may miss is therefore either still pending, and
-//! hides the result, or has been passed to [`Cache::written`], which gives it priority over the result. Deleting a shard
-//! or a keyspace consists of such writes. Only log entries disappear without a write
-//! ([`Store::forget`](crate::store::Store::forget)), and the store too may return those for any length of time.
+//! A pin or page exists before its read starts. Each write that the read may miss is therefore either still pending,
+//! and hides the result, or has been passed to [`Cache::written`], which gives it priority over the result. Deleting a
+//! shard or a keyspace consists of such writes. Only log entries disappear without a write
+//! ([`Store::forget`](crate::store::Store::forget)), and the cache may keep returning those entries, because the store
+//! is also allowed to.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -54,7 +55,7 @@ struct Page {
     end: Option<Bytes>,
     /// The order of the read. A read that stops early moves `end` if it is ascending, and `from` if it is descending.
     order: Order,
-    /// Set until the read has ended. Until then, `records` holds only writes.
+    /// Set until the read has ended. Until then, `records` holds only the writes to this range since the page was created.
     load: Option<LoadId>,
     /// Whether the read stopped at a limit, so that a further page can continue it.
     has_more: bool,
@@ -148,8 +149,8 @@ impl Cache {
         self.warm.put(family, key, value);
     }
 
-    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. If the
-    /// returned ID is `fresh`, the caller must start that load.
+    /// Keeps the result of `read` in memory for an event. Returns the load that the event must wait for, if any. `fresh` is an unused
+    /// ID. If it is the returned ID, the caller must start that load.
     pub(super) fn hold(&mut self, ticket: Ticket, read: &Read, fresh: LoadId) -> Option<LoadId> {
         match read {
             Read::Record(family, key) => {
@@ -331,7 +332,7 @@ impl Prefetcher for Plan<'_> {
     }
 }
 
-/// The store behind the cache. It measures the reads that reach the store.
+/// A view that reads from the cache first and then from the store. It measures the reads that reach the store.
 pub(in crate::driver) struct CachedView<'a> {
     store: &'a dyn View,
     pins: &'a Pins,

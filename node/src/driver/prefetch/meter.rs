@@ -50,7 +50,7 @@ impl Meter {
         }
     }
 
-    /// A meter that never changes its verdict.
+    /// Creates a meter that always reports the store as slow or always as fast, whatever it measures.
     #[cfg(test)]
     pub(in crate::driver) fn fixed(is_slow: bool) -> Meter {
         Meter {

@@ -12,8 +12,9 @@
 //! | A pull, or a message that copies or repairs a shard | The sender and the shard |
 //! | Any other message | The sender |
 //!
-//! A heartbeat therefore waits for the sender's earlier log entries. It describes those entries, so the node would
-//! otherwise pull them again. It does not wait for votes, requests, pulls or transfers.
+//! A *pull* is a peer's request for log entries that it lacks. A heartbeat shares a lane with the sender's earlier log
+//! entries, and so waits for them. It announces those entries, so the node would otherwise consider them missing and
+//! pull them again. A heartbeat does not wait for votes, requests, pulls or transfers.
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, ShardId, partition_prefix};
@@ -39,7 +40,8 @@ pub(super) enum Lane {
 pub(super) enum Source {
     Client(Caller, ReadKind),
     Peer(NodeId, ReadKind),
-    /// Background tasks, and events that already have pages. These do not wait for the limit on pages.
+    /// Background tasks, and events that already hold pages (loaded key ranges). This queue is exempt from `PREFETCH_SCANS_MAX`, the
+    /// limit on the number of events that hold pages.
     Node,
 }
 

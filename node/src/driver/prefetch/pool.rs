@@ -139,7 +139,7 @@ impl Drop for Pool {
         drop(queue);
         self.shared.queued.notify_all();
         for thread in self.threads.drain(..) {
-            // A panic was printed when it happened.
+            // Ignore a thread's panic, because it was printed when it happened.
             let _ = thread.join();
         }
     }
@@ -189,7 +189,7 @@ impl Shared {
         }
     }
 
-    /// Reads up to the limits of a range, and one record more.
+    /// Reads a range until its limit on records or bytes is reached, and then reads one more record.
     fn read_range(&self, range: &ScanRange) -> Outcome {
         let (mut records, mut bytes, mut end) = (Vec::new(), 0, RangeEnd::Complete);
         let mut visit = |key: &[u8], value: Result<Bytes, StoreError>| {

@@ -20,7 +20,7 @@ impl PeerSender for Probe {
     fn send(&self, _to: NodeId, envelope: Envelope) {
         let thread = std::thread::current().id();
         self.sends.send((envelope.store_sequence, thread)).unwrap();
-        // Fails at once when the test has dropped the sender.
+        // Wait for a permit. Once the test has dropped the sender of permits, this returns immediately.
         let _ = self.permits.lock().unwrap().recv();
     }
 }
@@ -97,7 +97,7 @@ fn a_group_is_released_by_its_committer_while_the_other_thread_commits_later_gro
         "a release overtook an earlier release"
     );
 
-    // Some of these groups wait for the release stage, and all are finished at the end.
+    // The release stage is still blocked, so these groups queue up. `finish` must still commit and release all of them.
     for number in 4..=8 {
         pipeline.hand_over(numbered_group(number)).unwrap();
     }

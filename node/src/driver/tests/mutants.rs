@@ -1,4 +1,4 @@
-//! Checks that the driver's tests detect each disk mutant.
+//! Checks that the driver's tests detect each disk *mutant*: a deliberate bug, such as a skipped sync (`mutant.rs`).
 
 use super::peers::{a_repeated_entry_is_acknowledged, pair};
 use super::{tips, *};

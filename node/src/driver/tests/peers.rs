@@ -141,8 +141,8 @@ pub(super) async fn a_repeated_entry_is_acknowledged(fixture: Fixture) {
         handle.deliver(entry.clone(), 0).await;
     }
     applied(&handle, 1).await;
-    // A pull states nothing about stored data, so it does not wait for the disk. Seeing the pull proves that the earlier
-    // messages were stepped.
+    // Entry 9 leaves a gap in the log, so the node requests the missing entries with a `pull`. That message promises nothing about
+    // stored data, so it does not wait for the disk. Seeing it proves that the earlier messages were stepped.
     handle.deliver(pushed(9), 0).await;
     fixture.sent.wait_for("pull").await;
     assert_eq!(fixture.sent.count("acknowledge"), 0, "before the sync");
@@ -158,7 +158,7 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     let handle = driver.handle();
     handle.link_up(PEER);
     fixture.sent.wait_for("heartbeat").await;
-    // The node pushes no entries until the other replica has confirmed its store.
+    // The node sends no log entries until the peer has confirmed that the node's store has lost no data, so send that confirmation.
     let answer = Message::StartAnswer {
         seen: 0,
         seen_start: 1,
@@ -169,8 +169,9 @@ async fn a_local_entry_is_not_resent_before_its_sync() {
     fixture.store.set(Disk::Hangs);
     let mut write = Box::pin(put(&handle, "own", Level::Eventual));
     assert!(is_waiting(&mut write).await);
-    // Wait longer than the heartbeat interval, after which entries are resent. The traffic keeps the clock's stored upper bound
-    // current, so the step that resends the entry writes nothing.
+    // Wait longer than the heartbeat interval, after which entries are resent. The node stores an upper bound of its clock, and raises
+    // it as time passes. The peer's messages trigger those writes, so the step that resends the entry has no write of its own that
+    // would hold the message back.
     for _ in 0..130 {
         handle.deliver(pushed(9), 0).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -223,7 +224,7 @@ async fn a_forwarded_write_is_answered_only_after_its_sync_even_if_it_is_retried
 }
 
 #[tokio::test]
-async fn a_flush_returns_after_a_forwarded_write_was_handed_back_at_shutdown() {
+async fn a_flush_returns_after_a_forwarded_write_was_rejected_at_shutdown() {
     let fixture = Fixture::with(pair(false));
     let driver = fixture.start();
     let handle = driver.handle();
@@ -271,8 +272,8 @@ async fn a_promise_is_sent_before_its_sync_but_an_acceptance_waits_for_its_sync(
     };
     handle.deliver(from_peer(answer), 0).await;
     until(&handle, |it| it.status().standing == Standing::Voting).await;
-    // A promise must wait for a sync if the clock has passed its stored upper bound. On a busy machine, that can happen in any
-    // round, so the test tries many rounds.
+    // The node stores an upper bound of its clock. A promise does wait for a sync if the clock has passed that bound. On a busy
+    // machine, that can happen in any round, so the test tries many rounds.
     for round in 0..200 {
         let vote = Vote {
             row: row(&format!("key {round}")),
@@ -302,7 +303,7 @@ async fn a_promise_is_sent_before_its_sync_but_an_acceptance_waits_for_its_sync(
         let left_early = fixture.sent.exceeds_soon("promised", round).await;
         let accepted_early = match left_early {
             true => fixture.sent.exceeds_soon("accepted", round).await,
-            // A second wait could let the clock pass its bound again before the next round.
+            // Check without waiting, because a second wait could let the clock pass its bound again before the next round.
             false => fixture.sent.count("accepted") > round,
         };
         fixture.store.set(Disk::Works);

@@ -56,7 +56,7 @@ impl Gate {
         *crate::lock::lock(&self.closed_for) = Some(Box::new(selector));
     }
 
-    /// Blocks the reads of these rows and of their slots.
+    /// Blocks the reads of these rows and of their *slots*, the records that hold a row's acceptor state for strong operations.
     fn close_for(&self, rows: Vec<Row>) {
         self.close(move |access, _, key| {
             access == Access::Get && rows.iter().any(|row| key.starts_with(row.as_bytes()))
@@ -147,7 +147,7 @@ async fn reads_overlap_and_a_cached_key_does_not_wait_for_them() {
     let handle = driver.handle();
     put(&handle, "hot", Level::Strong).await.unwrap();
 
-    // The gate also blocks the cached key, which therefore must not reach the store or the pool.
+    // Close the gate for the cached key `hot` too, so that its requests would hang if they read the store.
     let rows = cold.iter().map(|key| row(key));
     gate.close_for(rows.chain([row("hot")]).collect());
     let read = |key| begin(get(&handle, key, Level::Eventual));
@@ -216,7 +216,7 @@ async fn a_descending_page_is_prefetched_from_the_end_of_its_range() {
     assert_eq!(rows, ["156", "155"].map(sorted_row));
     driver.stop(PATIENCE).await.unwrap();
     assert_eq!(fixture.seen.direct_reads.load(Ordering::SeqCst), 0);
-    // The second page is four times as long as the first, and each reads one record more.
+    // The first page has a limit of 2 records and the second a limit of 8. The pool reads one record beyond each limit.
     assert_eq!(fixture.store.descended.load(Ordering::SeqCst), 3 + 9);
 }
 
@@ -227,7 +227,8 @@ async fn requests_for_one_key_keep_their_order() {
     let driver = fixture.start();
     let handle = driver.handle();
     assert_eq!(get(&handle, "key", Level::Eventual).await.unwrap(), None);
-    // The strong read waits for the slots. The row is cached, so only the order holds back the write.
+    // The strong read blocks on the row's acceptor state. The row itself is cached, so the write waits only because it arrived after
+    // that read.
     gate.close_for(vec![row("key")]);
     let strong = begin(get(&handle, "key", Level::Strong));
     let written = begin(put(&handle, "key", Level::Eventual));
@@ -255,7 +256,8 @@ async fn a_prefetched_page_includes_the_writes_made_while_it_was_loading() {
     write(&handle, "1", Some("new")).await;
     write(&handle, "2", None).await;
     write(&handle, "3", Some("added")).await;
-    // After two further groups, those writes are no longer pending.
+    // After two further group commits, the driver has dropped those writes from its pending writes, so the scan can see them only
+    // through its page.
     for key in ["one", "two"] {
         put(&handle, key, Level::Eventual).await.unwrap();
     }
@@ -388,7 +390,7 @@ async fn a_vote_overtakes_waiting_log_entries_and_the_entries_keep_their_order()
 }
 
 #[tokio::test]
-async fn a_pull_is_read_on_the_pool_even_if_the_store_is_fast() {
+async fn log_entries_that_a_peer_requests_are_read_on_the_pool_even_if_the_store_is_fast() {
     let fixture = Fixture::with(pair(false));
     let gate = &fixture.store.gate;
     let driver = fixture.start();
@@ -413,7 +415,7 @@ async fn a_pull_is_read_on_the_pool_even_if_the_store_is_fast() {
 async fn a_background_scan_does_not_delay_requests() {
     let fixture = Fixture::new();
     let gate = &fixture.store.gate;
-    // The replica scans its slots after every startup.
+    // Block the background scan of acceptor states that the replica runs after every startup.
     gate.close(|access, family, _| access == Access::Scan && family == Family::Slot);
     let driver = fixture.start();
     gate.holds(1).await;
@@ -458,7 +460,7 @@ fn loading_pauses_at_its_limit_while_the_driver_cannot_step() {
     let meter = Meter::fixed(true);
     let mut loader = Prefetch::start(store.clone(), Arc::clone(&mailbox), meter).unwrap();
 
-    // The first round of reads reaches the limit, and one read is left.
+    // Size the values so that one read on each thread reaches the memory limit, and queue one more read than there are threads.
     let value = Bytes::from(vec![0_u8; PREFETCH_AHEAD_BYTES_MAX / PREFETCH_THREADS_MAX]);
     for number in 0..=PREFETCH_THREADS_MAX as u64 {
         let cold = row(&format!("cold {number}"));

@@ -1,4 +1,4 @@
-//! Tests of the tips that change streams receive, and of their timing.
+//! Tests of *tips*, the positions up to which change streams may read, and of when the driver publishes them.
 
 use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
@@ -48,7 +48,8 @@ pub(super) async fn a_change_waits_for_its_sync(fixture: Fixture) {
     }
 }
 
-/// Fails on a scan of the metadata. In the engine, such a scan passes every overwritten version of the log positions.
+/// A reader that panics on a scan of the metadata. Such a scan is slow, because the storage engine has to skip every overwritten
+/// version of the log positions.
 struct WithoutMetadataScans<'a>(Overlay<'a>);
 
 impl Reader for WithoutMetadataScans<'_> {

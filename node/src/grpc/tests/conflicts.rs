@@ -1,4 +1,5 @@
-//! The conflict log through the admin service. A single node receives another node's writes from a backup.
+//! Reading the conflict log through the admin service. To create conflicts on a single node, the tests merge backup
+//! pages that contain another node's writes.
 
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::value::State;

@@ -36,7 +36,7 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
     let chosen = admin.set_default_level(choice("profiles", "strong", Some(0)));
     assert_eq!(chosen.await.unwrap().into_inner().version, 1);
     assert_eq!(reached(&node, "profiles").await, Level::Strong);
-    // Scans do not support level strong.
+    // Scans do not support level strong, so a scan without a level falls back to level session.
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         ..v1::ScanRequest::default()
@@ -74,7 +74,8 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
     }
 }
 
-/// Waits until the clock has passed the last change of the default level by more than the maximum clock skew, and returns its value.
+/// Waits until the clock has passed the last change of the default level by more than the maximum clock skew, and returns the clock's
+/// value.
 async fn after_all(node: &Running) -> u64 {
     while node.edge.hlc() <= node.edge.default_levels().since(KeyspaceId(0)) {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -110,7 +111,7 @@ async fn retried_write_without_a_level_is_accepted_only_if_the_default_is_unchan
     let mut admin = admin(&node).await;
     let chosen = admin.set_default_level(choice("profiles", "strong", None));
     chosen.await.unwrap();
-    // The first attempt may have been an eventual write.
+    // The default has changed since this request was issued, so its first attempt may have been an eventual write. The retry is rejected.
     let refused = kv
         .put(repeated(2, "only", unnamed, issued_hlc))
         .await
@@ -147,7 +148,7 @@ async fn drained_node_rejects_clients_and_stays_healthy() {
 }
 
 #[tokio::test]
-async fn default_levels_survive_the_loss_of_their_register() {
+async fn default_levels_are_restored_from_the_local_copy_if_the_cluster_has_lost_them() {
     let node = run(ALONE).await;
     let strong = Some(hansa_consistency::request::Level::Strong);
     let known = Chosen::default()

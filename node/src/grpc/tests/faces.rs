@@ -58,7 +58,7 @@ async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let mut driver = node.edge.driver.clone();
     driver.link_up(NodeId(1));
     node.edge.metrics.link(NodeId(1), true);
-    // No client sends requests, so the node writes only the upper bound of its clock, which its heartbeats require.
+    // No client sends requests. The node still writes, because it stores a new upper bound of its clock before it sends heartbeats.
     let durable = async {
         while node.edge.metrics.groups() < 4 {
             assert!(node.edge.disk_answers());

@@ -1,4 +1,4 @@
-//! Many requests over one stream.
+//! Tests of `Kv.Pipe`, which carries many requests over one stream.
 
 use std::collections::BTreeMap;
 
@@ -155,7 +155,7 @@ fn new_access_rules_apply_to_an_open_pipe() {
         node.edge.access().take(&nobody).unwrap();
         matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
     };
-    // A mutant is enabled only on the test's own thread.
+    // Use a single-threaded runtime, because `holds_unless` enables the deliberate bug only on the test's own thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -192,7 +192,7 @@ async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
 }
 
 #[tokio::test]
-async fn pipe_ends_after_a_new_restriction_but_not_after_other_topology_changes() {
+async fn pipe_ends_only_after_a_topology_change_that_restricts_a_keyspace_to_other_regions() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let change = |set: &str| {
         let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();
@@ -240,7 +240,7 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
     sender.send(read).await.unwrap();
     assert!(matches!(next(&mut replies).await, (_, Body::Get(_))));
 
-    // The last ID is not in flight, as when a cancellation crosses its reply.
+    // Cancel all readers. The last one was already rejected, which tests a cancellation that arrives after the reply was sent.
     for id in 1..=most + 1 {
         let cancel = PipeRequest {
             cancel: true,
@@ -254,7 +254,7 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
     };
     sender.send(ping).await.unwrap();
     assert!(matches!(next(&mut replies).await, (1, Body::Hello(it)) if it.epoch == hello.epoch));
-    // The stream ends only when nothing is in flight.
+    // The stream ends only when nothing is in flight, so its end shows that the cancelled readers are gone.
     drop(sender);
     let end = tokio::time::timeout(Duration::from_secs(10), replies.message());
     assert!(end.await.unwrap().unwrap().is_none());

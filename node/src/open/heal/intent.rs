@@ -30,7 +30,8 @@ pub(in crate::open) struct Intent {
 }
 
 impl Intent {
-    /// Creates the intent for `cure`, and merges in the cure of an interrupted healing, if there is one.
+    /// Creates the intent to discard the data that `cure` names. If an earlier healing was interrupted, the intent also covers the
+    /// data that the earlier healing was going to discard.
     pub(super) fn joined(interrupted: Option<Intent>, start: u64, cure: Cure) -> Intent {
         let Some(earlier) = interrupted else {
             return Intent { start, cure };

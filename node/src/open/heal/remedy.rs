@@ -1,8 +1,9 @@
-//! Decides which data a node must discard because of damaged tables.
+//! Decides which data a node must discard because of damaged tables. That data is the *cure*, which this table shows
+//! for each kind of lost record. "No cure" means that the node cannot heal itself.
 //!
 //! | Lost records | If other nodes vote on the shard | If this node is its only voter |
 //! | --- | --- | --- |
-//! | None, or conflicts | Nothing | Nothing |
+//! | None, or only entries of the conflict log | Nothing | Nothing |
 //! | Rows | The shard | The lost rows, with the operator's consent |
 //! | Log entries | The shard | The shard's log, with the operator's consent |
 //! | Votes | The shard | No cure |
@@ -25,7 +26,7 @@ pub(crate) enum Cure {
     Rebuild,
 }
 
-/// The consequences of some damaged tables.
+/// What a set of damaged tables costs the node: the data that it must discard, and the shards that no peer can restore.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Remedy {
     /// The data to discard. `None` if the node cannot continue with this store, and its peers cannot replace the store.
@@ -54,7 +55,7 @@ pub(crate) fn own_shards(node: NodeId, names: &Names) -> BTreeSet<ShardId> {
 
 /// Lists the keyspaces of some shards, for a message.
 pub(crate) fn keyspaces_of(shards: &BTreeSet<ShardId>, names: &Names) -> String {
-    // The system shard is placed with the first keyspace.
+    // The system shard is stored on the same nodes as the first keyspace, so list it under that keyspace's name.
     let id = |it: &ShardId| {
         Some(it.keyspace)
             .filter(|it| *it != KeyspaceId::SYSTEM)

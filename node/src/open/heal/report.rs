@@ -89,7 +89,8 @@ impl fmt::Display for LostKeys {
     }
 }
 
-/// Describes the damage in the directory `aside`. A repeated healing keeps the earlier text, which covers more tables.
+/// Writes a description of the damage to the report file in the directory `aside`. A healing that resumes after a crash appends to the
+/// earlier text, because the tables that were already replaced no longer show their damage.
 pub(super) fn write(
     aside: &Path,
     what: &str,
