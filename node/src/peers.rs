@@ -54,8 +54,8 @@ use crate::service::Edge;
 use crate::settings::{Derived, LiveNames, Names, TopologySettings};
 use crate::wire::encode_envelope;
 
-/// How long links stay open after a rollback has removed a node, so that the writes which that node forwarded still get their
-/// replies. It equals the SDK's default deadline.
+/// How long links stay open after a rolled-back rebalancing has removed a node, so that the writes which that node forwarded still get
+/// their replies. It equals the SDK's default deadline.
 const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
 
 /// The outboxes of all peers, into which the driver sends its messages.
@@ -65,7 +65,7 @@ pub struct Outboxes {
     metrics: Arc<Metrics>,
     oversized: Oversized,
     border: Derived<Border>,
-    /// Reports the format that all nodes read. It is set when the links start.
+    /// The handshake state, which knows the stored format that all nodes can read. It is set when the links start.
     greeting: OnceLock<Arc<Greeting>>,
 }
 
@@ -222,8 +222,8 @@ impl Dialler {
         loop {
             let names = Arc::clone(&newest.borrow_and_update());
             if could_roll_back && names.under_way().is_none() {
-                // Delay the update of the links. A rollback adds no peer, so this affects only removed nodes. A new rebalancing
-                // ends the delay, because it needs its links at once.
+                // A rebalancing that could be rolled back has ended, so keep the old links for `ROLLBACK_GRACE`. A rollback adds no
+                // peer, so the delay affects only removed nodes. A new rebalancing ends the delay, because it needs its links at once.
                 let mut later = self.names.subscribe();
                 let next_move = later.wait_for(|it| it.under_way().is_some());
                 let _ = tokio::time::timeout(ROLLBACK_GRACE, next_move).await;
@@ -279,7 +279,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Ends every link after its queued messages, and returns when the peers have read them. The caller bounds the time.
+    /// Ends every link after its queued messages, and returns when the peers have read them. The caller must apply a timeout.
     pub(crate) async fn finish(&self) {
         let boxes = self.outboxes.boxes.borrow().clone();
         let streams: Vec<u64> = boxes.values().map(|outbox| outbox.finish()).collect();

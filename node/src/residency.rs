@@ -42,8 +42,8 @@ pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
     !is_restricted || names.holders(keyspace).contains(&region)
 }
 
-/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. Encrypted values can be
-/// read and written only in the regions of their keys.
+/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. A call that reads or writes
+/// values that are encrypted per data subject must also satisfy the restriction of the keyspace that holds their encryption keys.
 pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Option<KeyspaceId> {
     let (id, _) = need.rows?;
     let mut needed = names
@@ -97,7 +97,7 @@ pub(crate) struct Border {
 }
 
 impl Border {
-    /// Returns the border of node `me`, which follows the current topology.
+    /// Returns the `Border` of node `me`, which is rebuilt whenever the topology changes.
     pub(crate) fn live(names: &LiveNames, me: NodeId, metrics: Arc<Metrics>) -> Derived<Border> {
         Derived::new(names.clone(), move |names| {
             Border::new(Arc::clone(names), me, &metrics)
@@ -156,7 +156,7 @@ impl Border {
             .sum()
     }
 
-    /// Reports this node's records and traffic for each restricted keyspace. Blocks.
+    /// Reports this node's records and traffic for each restricted keyspace. Blocks while it reads the store.
     pub(crate) fn whereabouts(
         &self,
         view: &dyn View,

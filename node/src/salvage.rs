@@ -52,11 +52,12 @@ pub struct Salvaged {
     pub rows: u64,
     /// The ranges in which rows may be missing or outdated.
     pub lost: Vec<LostKeys>,
-    /// Describes the damage that may have affected any row.
+    /// Descriptions of damage that cannot be limited to a key range, and so may have affected any row.
     pub problems: Vec<String>,
     /// The number of shards of the saved keyspaces that only other nodes hold.
     pub shards_elsewhere: usize,
-    /// The incarnations of this node and of the writers of its logs. A restore recognizes the original cluster by them.
+    /// The incarnations of this node and of the writers of its logs. An incarnation is the random number under which a node writes its
+    /// logs. A restore uses these numbers to recognize the original cluster.
     pub incarnations: BTreeSet<u32>,
 }
 
@@ -104,7 +105,7 @@ impl Source {
         let node = names
             .node(name)
             .ok_or_else(|| format!("the topology has no node {name}"))?;
-        // The identity file may be damaged too.
+        // Continue without the identity file if it cannot be read, because it may be damaged too.
         let identity = Identity::read(&dir.join("identity")).ok().flatten();
         if let Some(identity) = &identity {
             identity
@@ -192,7 +193,7 @@ impl Source {
     /// Reads all shards of [`Source::keyspaces`]. A shard that the node does not hold is empty.
     ///
     /// # Errors
-    /// An error of `pages`, or the operating system does not let the files be read.
+    /// `pages` returned an error, or the operating system rejected a read of the store's files.
     pub fn read(&self, pages: &mut Pages<'_>) -> Result<Salvaged, String> {
         let (held, own) = (self.held(), own_shards(self.node, &self.names));
         let mut reader = Rows {
@@ -210,7 +211,8 @@ impl Source {
                     PageBuilder::new(cluster),
                 );
                 shards_elsewhere += usize::from(!held.contains(&shard));
-                // If this node is the only voter, every value that it has accepted is chosen, even if its rows do not show the value yet.
+                // If this node is the shard's only voter, every strong write that it has accepted (`Family::Slot`) is chosen, even if
+                // the row does not include the write yet. So also read the accepted values of those shards.
                 let families = [(Family::Data, &held), (Family::Slot, &own)];
                 let mut shown: HashMap<u128, Ballot> = HashMap::new();
                 for (family, _) in families.into_iter().filter(|it| it.1.contains(&shard)) {

@@ -49,7 +49,8 @@ use crate::store::{Store, StoreError, View};
 /// The name of the progress file in the data directory.
 const FILE: &str = "scrub";
 
-/// The size of a batch in bytes. A batch holds one snapshot of the engine, and delays a shutdown.
+/// The size of a batch in bytes. It is small because a batch holds one snapshot of the engine open, and a shutdown waits for the batch
+/// to end.
 const BATCH_BYTES: u64 = 256 << 10;
 
 /// The lowest rate of a pass on a disk that keeps up, in bytes per second.
@@ -114,7 +115,7 @@ struct Progress {
     bytes: u64,
     /// The bytes that the previous pass read. The engine reports only the compressed size.
     previous_bytes: u64,
-    /// When the previous pass ended, as a Unix timestamp, or 0.
+    /// When the previous pass ended, in Unix seconds, or 0 if no pass has ended yet.
     completed: u64,
 }
 
@@ -177,7 +178,8 @@ impl Progress {
         let mut has_more = false;
         let scanned = view.scan_each(family, &from, None, &mut |key, value| {
             if key < &self.from[..] {
-                // A valid block is in the wrong place. Continuing from its keys could repeat the same records forever.
+                // The keys went backward, so a block with a valid checksum is in the wrong place. Stop here, because continuing from
+                // its keys could repeat the same records forever.
                 findings.push(Finding::Other(format!(
                     "the keys of column family {} are out of order",
                     family.name()

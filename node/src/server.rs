@@ -88,8 +88,8 @@ use crate::unstable::Settings;
 /// How long the driver may take to make everything acknowledged durable.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long shutdown waits for each kind of stream to end. This covers a round trip between regions. A client or peer that hangs, or
-/// a peer of an older version, uses all of it.
+/// How long shutdown waits for each kind of stream to end. This covers a round trip between regions. The wait takes the full time only
+/// if a client or peer hangs, or if a peer runs an older version.
 const CLOSE_STREAMS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The reason why a node failed to start or stopped serving.
@@ -251,7 +251,8 @@ pub async fn run(
             .node(&settings.node)
             .ok_or(ServeError::Ended(TOPOLOGY))?;
         let names = LiveNames::new(names);
-        // A restart with an empty store keeps the loaded certificates, because the files may be ones that the node rejected.
+        // When the node restarts within its process, reuse the loaded certificates. The files may since have been replaced by invalid
+        // ones, which the running node ignored but a fresh load would fail on.
         certs = match &certs {
             Some(loaded) => Some(loaded.reused_with(&names)),
             None => Certs::of(settings, &names)?,
@@ -273,11 +274,11 @@ pub async fn run(
 enum StopReason {
     /// The caller requested it.
     Told,
-    /// Its store is outdated.
+    /// Its store is outdated, because its region was evicted.
     Outdated(Eviction),
     /// It has no data, and its topology file conflicts with this configuration of its peers.
     Offered(Arc<Configuration>),
-    /// It heals these tables.
+    /// These tables are damaged, and the node restarts to replace them.
     Damaged(Vec<DamagedTable>),
     /// Its store has failed on a full disk, which has room again.
     SpaceFreed,
@@ -288,7 +289,8 @@ enum StopReason {
 impl StopReason {
     /// Logs the stop and notifies the supervisor. Returns whether the node restarts within its process.
     fn announce(&self, node: &str) -> bool {
-        // A supervisor kills a process that announces its stop and does not exit soon.
+        // Notify the supervisor only of a real stop and not of a restart, because a supervisor kills a process that announces its stop
+        // and does not exit soon.
         match self {
             StopReason::Outdated(_) | StopReason::Offered(_) => {
                 tracing::info!(node, "restarting with an empty store")
@@ -391,10 +393,11 @@ async fn serve_store(
     let end = running
         .end(settings, &*store, &mut maintenance, found, shutdown)
         .await;
-    // Dropped now, so that connections are refused as soon as the listeners close.
+    // Keep the duplicated sockets only for a restart. Otherwise drop them now, so that connections are refused as soon as the listeners
+    // close.
     let sockets = end.announce(&settings.node).then_some(sockets);
     running.stop(driver).await?;
-    // Only a disk that does not respond uses up this time.
+    // The scrub stops after its current batch, so this times out only if the disk does not respond.
     let _ = timeout(STOP_WITHIN, scrub.stop()).await;
     let mut healing = Healing::IfHarmless;
     match end {
@@ -416,26 +419,28 @@ async fn serve_store(
     Ok(sockets.map(|it| (it, healing)))
 }
 
-/// Closes the store, after the reads that outlive their requests have ended.
+/// Closes the store, after waiting for background reads that still hold it although their requests have ended.
 async fn close(store: Arc<dyn Store>) {
     let only_holder = async {
         while Arc::strong_count(&store) > 1 {
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     };
-    // Otherwise the next startup reports that the store is in use.
+    // If another reference kept the store open, the next startup would report that the store is in use.
     let _ = timeout(STOP_WITHIN, only_holder).await;
     let _ = tokio::task::spawn_blocking(move || drop(store)).await;
 }
 
-/// Waits until a store that has failed on a full disk has room again. Another program can fill a disk faster than the reserve protects.
+/// Waits until a store that has failed on a full disk has room again. The store normally rejects writes before the disk is full, but
+/// another program can use up the remaining space.
 async fn space_freed(store: &dyn Store, dir: &Path) {
     let mut was_full = false;
     loop {
         tokio::time::sleep(DISK_FULL_RETRY).await;
         match store.is_poisoned().then(|| store.room_for(0)) {
             Some(Err(StoreError::Full { .. })) => was_full = true,
-            // The full disk may have had no room for the record of the failure.
+            // Record the failure before the restart, so that the next startup repairs incomplete files. The full disk may have had no
+            // room for that record when the write failed.
             Some(Ok(())) if was_full && record_failure(&dir.join("store")).is_ok() => return,
             _ => {}
         }
@@ -552,7 +557,7 @@ impl ServiceParts<'_> {
             region: handle.status().region,
             driver: handle.clone(),
         };
-        // Both end with the runtime.
+        // The task handles are not needed, because both tasks end with the runtime.
         drop(rpc.handle().spawn(late.merge_all()));
         drop(rpc.handle().spawn(Arc::clone(&edge).keep()));
         let node = &self.settings.node;
@@ -630,7 +635,8 @@ impl NetworkTasks {
                 tables = tables_to_heal(&self.edge, store, found) => StopReason::Damaged(tables),
                 () = space_freed(store, &settings.data_dir) => StopReason::SpaceFreed,
             };
-            // The store's files are moved next, so compaction must end first. That can take minutes, during which the node keeps serving.
+            // The restart may move the store's files, so wait for any compaction to end first. That can take minutes, during which the
+            // node keeps serving.
             maintenance.stop().await;
             end
         };
@@ -647,7 +653,8 @@ impl NetworkTasks {
         self.reporter.stop().await;
         self.handle.begin_shutdown();
         let _ = timeout(DRAIN_WITHIN, self.edge.requests_finished()).await;
-        // Pipes end first. A connection closes only after the client has acknowledged the GOAWAY frame, and so has read their ends.
+        // End the Pipes before the connections. A connection closes only after the client has acknowledged the GOAWAY frame, and by
+        // then the client has read the final status of each Pipe.
         let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.pipes().close()).await;
         self.rpc.stop_accepting();
         let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.incoming_links().close()).await;
@@ -673,7 +680,8 @@ fn notify_supervisor(state: NotifyState<'_>) {
     }
 }
 
-/// Writes the renewal file. The store is closed when this returns.
+/// Writes the renewal file, which makes the next startup replace the outdated store (`open/renewal.rs`). The store is closed when this
+/// returns.
 async fn begin_renewal(
     settings: &Settings,
     store: Arc<dyn Store>,

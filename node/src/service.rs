@@ -179,8 +179,8 @@ impl Edge {
         }
     }
 
-    /// Publishes a newer topology to the whole node. Default levels are updated first, so that no request finds a new keyspace
-    /// without its level.
+    /// Publishes a newer topology to the whole node. The keyspaces' default consistency levels are updated first, so that no request
+    /// finds a new keyspace without a default level.
     pub(crate) fn step_time(&self, names: &Arc<Names>) {
         self.default_levels().step_time(names, || now(&self.driver));
         self.names.publish(Arc::clone(names));
@@ -225,12 +225,12 @@ impl Edge {
         }
     }
 
-    /// A value of this node's hybrid clock that a client may use in a later request.
+    /// A value of this node's hybrid logical clock that a client may use in a later request, such as in a request ID.
     pub(crate) fn hlc(&self) -> Hlc {
         told(now(&self.driver), self.node)
     }
 
-    /// Converts a failure to the error message of a Pipe, which includes this node's clock.
+    /// Converts a failure to the error message of a `Pipe` (a client's request stream). The message includes this node's clock.
     pub(crate) fn error(&self, failure: Failure) -> v1::Error {
         failure.into_error(self.hlc())
     }
@@ -241,8 +241,8 @@ impl Edge {
     }
 }
 
-/// Reads a node's hybrid clock. The published value lags slightly and is zero before the first event, so the wall clock is used as
-/// a lower bound.
+/// Reads a node's hybrid logical clock. The value in the driver's status lags slightly and is zero before the first event, so the wall
+/// clock is used as a lower bound.
 pub(crate) fn now(driver: &DriverHandle) -> Hlc {
     let wall = Hlc::from_ms(driver.now().wall_ms);
     driver.status().hlc.max(wall)

@@ -1,4 +1,7 @@
 //! Tests of opening a data directory in each possible state.
+//!
+//! A *renewal* replaces the outdated store of a node whose region was evicted (`open/renewal.rs`). An *incarnation* is the random
+//! number under which a node writes its logs. The node takes a new incarnation whenever it may have lost data.
 
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
@@ -101,7 +104,7 @@ impl Fixture {
         })
     }
 
-    /// Asserts that a failed open has changed nothing.
+    /// Asserts that a failed open has changed nothing: the node still opens with its earlier incarnation and without data loss.
     fn same_as_before(&self, before: &Identity) {
         let node = self.open().unwrap();
         assert!(!node.opened.lost);
@@ -120,12 +123,13 @@ impl Fixture {
     }
 }
 
-/// One eventual write, made durable as the driver would.
+/// Performs one eventual write and makes it durable, as the driver would.
 fn write(node: &mut Node) {
     let mut effects = Vec::new();
     let nothing = Pending::default();
     let now = Now {
-        // If the clock is far from the store's clock at startup, writes briefly wait for the peers' clocks.
+        // The wall time below may be far from the time at which the store was opened. Writes then briefly wait for the peers' clocks,
+        // so advance the monotonic clock past that wait.
         monotonic: crate::driver::now().monotonic + std::time::Duration::from_secs(10),
         wall_ms: 1_800_000_000_000,
     };
@@ -272,14 +276,15 @@ fn a_renewal_resumes_after_a_crash() {
     let node = fixture.open().unwrap();
     is_renewed(&fixture, &node, &before);
     drop(node);
-    // Simulate a crash before the last step.
+    // Simulate a crash before the last step of a renewal, which moves the file `renewal` to `late` in the old store's directory.
     fs::rename(aside.join("late"), fixture.path("renewal")).unwrap();
     is_renewed(&fixture, &fixture.open().unwrap(), &before);
 }
 
 #[test]
 fn a_renewal_by_the_first_release_resumes_after_a_crash_at_any_step() {
-    // That version moved the old store away before it wrote the identity.
+    // The first release moved the old store away before it wrote the identity file. Perform the first `steps` of its steps, as if it
+    // had crashed after them.
     for steps in 1..=5 {
         let fixture = Fixture::new();
         let before = evicted(&fixture);

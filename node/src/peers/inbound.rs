@@ -137,13 +137,15 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
     }
 }
 
-/// Checks that the peer's topology is compatible with this node's. Two topology files must be equal. A configuration also accepts a
-/// file or an older configuration whose [layout](Names::layout) is a prefix of the configuration's layout.
+/// Checks that the peer's topology is compatible with this node's. If both nodes use only their topology files, the files must be
+/// equal. If one node uses the cluster's configuration, the other may use a file or an older configuration, provided that its
+/// [layout](Names::layout) (the settings on which stored data depends) is a prefix of the newer layout.
 fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), HelloError> {
     let (ours, theirs) = (names.layout(), &hello.layout[..]);
     let are_ahead = names.version() > 0 && !theirs.is_empty() && ours.starts_with(theirs);
     let are_behind = !hello.configuration.is_empty() && theirs.starts_with(ours);
-    // A node that left and rejoined has a new number, but its topology file still gives it the original number.
+    // If this node has left and rejoined, the peer's configuration gives it a new number, but its own topology file still gives it the
+    // original number. The two topologies are then incompatible even if their layouts match.
     let is_renumbered = names.version() == 0
         && has_left(me, hello).is_some_and(|it| is_back(names.node_name(me), &it));
     if (are_ahead || are_behind) && !is_renumbered && !is_superseded(names, me, hello) {
@@ -161,7 +163,7 @@ fn check_topology(names: &Names, me: NodeId, hello: &PeerHello) -> Result<(), He
     }
 }
 
-/// The configuration of a peer, if it says that the node with this number has left the cluster.
+/// Returns the configuration in a peer's handshake, if that configuration says that `node` has finished leaving the cluster.
 pub(crate) fn has_left(node: NodeId, hello: &PeerHello) -> Option<Arc<Configuration>> {
     let theirs = Configuration::from_record(&hello.configuration).ok()?;
     let is_leaving = theirs
@@ -199,7 +201,8 @@ fn may_speak_as(who: &Who, peer: NodeId) -> bool {
     }
 }
 
-/// Limits the logging of rejected handshakes. A rejected peer reconnects every few seconds for as long as its file differs.
+/// Limits the logging of rejected handshakes. A rejected peer reconnects every few seconds until the cause is fixed, such as a
+/// different topology file.
 ///
 /// Each node of the topology has one entry. All other names share an entry, because anyone who connects can choose a name.
 #[derive(Debug, Default)]
@@ -288,8 +291,8 @@ struct Inbound {
 }
 
 impl Inbound {
-    /// The frames that this node sends after its handshake. Polling them also reads the peer's frames, so both streams end together
-    /// and no task is needed.
+    /// The frames that this node sends after its handshake. Polling the returned stream also reads the peer's frames, so both
+    /// directions end together and no separate task is needed.
     fn replies(self) -> impl Stream<Item = Result<PeerFrame, Status>> + Send {
         let signal = self.edge.incoming_links().register();
         let open = Some((Box::pin(self.drain()), signal));
@@ -342,7 +345,8 @@ impl Inbound {
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
-                // The peer reconnects, and learns from the handshake that one of the two nodes has left.
+                // One of the two nodes has left the cluster, so close the link. The peer reconnects, and learns of that from the
+                // handshake.
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
                     if known.access_version > 0 {

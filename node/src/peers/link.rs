@@ -46,7 +46,7 @@ pub(super) struct Link {
     pub(super) greeting: Arc<Greeting>,
     pub(super) outbox: Arc<Outbox>,
     pub(super) names: LiveNames,
-    /// The node's services, unless the links were started without them.
+    /// The node's request handlers, or `None` if the links were started without them.
     pub(super) edge: Option<Arc<Edge>>,
     pub(super) driver: DriverHandle,
     pub(super) metrics: Arc<Metrics>,
@@ -137,8 +137,8 @@ impl Link {
                 .unwrap_or(&self.address);
             let (mut stood, began) = (false, Instant::now());
             let broken = self.keep(address, &mut stood).await;
-            // If this node has taken the name of a removed node, the peer may complete the handshake and then disconnect. Count a
-            // link that the peer ends this quickly as rejected.
+            // If this node has taken the name of a removed node, the peer may complete the handshake and then disconnect. Treat a link
+            // that the peer ends within `RECONNECT_PAUSE_MAX` as a failed attempt, so that the pause keeps growing.
             stood &= !matches!(broken, LinkError::Ended) || began.elapsed() > RECONNECT_PAUSE_MAX;
             let why = broken.to_string();
             // Log each reason only once, because a peer can be down for hours.
@@ -172,7 +172,7 @@ impl Link {
         self.names.get().node_name(self.peer).to_owned()
     }
 
-    /// The peer's address in the configuration, if it is a different address that may be tried.
+    /// The peer's address in the cluster's configuration. Returns `None` if it equals `address`, or if the `dial` setting overrides it.
     fn configured_address(&self) -> Option<String> {
         let names = self.names.get();
         let address = &names.node_names(self.peer)?.peer_address;
@@ -207,8 +207,8 @@ impl Link {
         broken
     }
 
-    /// Ends the stream to a peer that is shutting down, after every request that the core has forwarded to it. The peer answers
-    /// those requests on its own link.
+    /// Ends the stream to a peer that is shutting down, after sending every request that the core has already forwarded to that peer.
+    /// The peer answers those requests on its own link.
     async fn finish(&self) {
         self.driver.link_down(self.peer);
         // A disk that hangs must not keep the link from ending and reconnecting.
@@ -261,9 +261,9 @@ impl Link {
     fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
         let names = self.names.get();
         let checked = check_hello(&names, self.me, theirs);
-        // The peer's configuration may say that this node has left, and that a new node has its name. A node with data is the one
-        // that left, so it adopts that configuration here. A node without data is the new node, and restarts with the configuration
-        // instead.
+        // The peer's configuration may say that this node's number has left the cluster, and that a new node has the same name. If this
+        // node has data, it is the node that left, so it adopts that configuration here. If it has no data, it is the new node, and
+        // instead restarts with that configuration (`Edge::offer`).
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
             && !self.edge.as_ref().is_some_and(|edge| edge.is_unused())
@@ -276,7 +276,7 @@ impl Link {
             return Err(LinkError::SomebodyElse(theirs.node.clone()));
         }
         if let Some(configuration) = has_left(self.me, theirs).or_else(|| has_left(node, theirs)) {
-            // With this configuration, the node stops dialing the peer.
+            // One of the two nodes has left the cluster. Adopting the configuration that says so makes this node stop dialing the peer.
             self.driver.configured(configuration);
         }
         self.greeting.heard(node, theirs);

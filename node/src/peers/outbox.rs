@@ -118,7 +118,7 @@ impl Outbox {
             return false;
         }
         inner.bytes += parcel.bytes;
-        // A stream waits only after it has found the queue empty.
+        // Notify only if the queue was empty, because a stream waits only after it has found the queue empty.
         let was_empty = inner.parcels.is_empty();
         inner.parcels.push_back(parcel);
         drop(inner);

@@ -1,4 +1,5 @@
-//! Sends the table of request IDs in a strong value as a difference from an earlier table (see [`RequestIdEncoder`]).
+//! The value of a strong register includes a table of the IDs of recently applied requests. This module sends that table as a
+//! difference from a table that was sent earlier on the same connection (see [`RequestIdEncoder`]).
 //!
 //! The table is taken out of a message before the message is queued, and is encoded only when the connection takes the message from
 //! the queue. A message that the queue drops therefore never becomes the base of a difference.

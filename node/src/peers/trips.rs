@@ -23,7 +23,8 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Ar
         };
         let (known, names) = (edge.known(), edge.names());
         for (peer, outbox) in outboxes.boxes.borrow().iter() {
-            // These frames would make the receiver close a link that is kept open after a rollback.
+            // Skip a link that is only kept open briefly after a rollback has removed one of its two nodes. The receiver would close
+            // that link when it gets the `known` frame (`inbound.rs`).
             if !names.takes_part(*peer) || !names.takes_part(outboxes.me) {
                 continue;
             }

@@ -1,8 +1,9 @@
 //! Erases a restricted keyspace from the files of a node that held the keyspace before it moved to other regions.
 //!
-//! The core deletes the keyspace's records, but the storage engine keeps deleted values in its files. The core also leaves an empty
-//! record for each log position. These *markers* show that an erasure is pending: they survive restarts, and a residency statement
-//! counts them. They are deleted only after the files are clean, so `hansa residency verify` fails until then.
+//! The core deletes the keyspace's records, but the storage engine keeps deleted values in its files. The core also replaces each
+//! record of the keyspace's log positions with an empty record. These *markers* show that an erasure is pending: they survive restarts,
+//! and the node's residency report counts them as remaining records. They are deleted only after the files are clean, so
+//! `hansa residency verify` fails until then.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use crate::limits::{FOREIGN_RECORDS_COUNTED, MAINTENANCE_INTERVAL};
 use crate::settings::LiveNames;
 use crate::store::{Store, StoreError, View};
 
-/// How long to wait for the core to drop a keyspace's conflicts. Each check reads the whole conflict log.
+/// The pause before the next attempt while the conflict log still has entries of the keyspace, which the core has yet to drop. Each
+/// attempt reads the whole conflict log.
 const CONFLICTS_AWAITED: Duration = Duration::from_secs(5);
 
 /// Returns a maintenance task that erases the restricted keyspaces that node `me` must not hold.
@@ -70,7 +72,7 @@ impl Eraser {
             self.next_at = Instant::now() + CONFLICTS_AWAITED;
             return Ok(());
         }
-        // Compaction writes everything again before it frees any space.
+        // Erasing compacts the store, which rewrites all data before it frees any space. So require free space for a second copy.
         store.room_for(store.stats().disk_bytes)?;
         store.erase_deleted()?;
         // The topology may have changed meanwhile.
@@ -95,7 +97,7 @@ impl Eraser {
     /// Returns each keyspace that is not allowed in this region and has no records left except markers, with the keys of its markers.
     fn due(&self, view: &dyn View) -> Result<Vec<(KeyspaceId, Vec<Bytes>)>, StoreError> {
         let (names, mut due) = (self.names.get(), Vec::new());
-        // A rollback could bring a keyspace back.
+        // Erase nothing during rebalancing, because a rollback could return a keyspace to this region.
         if names.under_way().is_some() {
             return Ok(due);
         }

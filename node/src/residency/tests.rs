@@ -21,7 +21,8 @@ const HOME: NodeId = NodeId(0);
 const NEIGHBOUR: NodeId = NodeId(1);
 const ABROAD: NodeId = NodeId(2);
 
-/// Keyspace 0 is stored in all regions. Its part, keyspace 1, is restricted to `eu`.
+/// A topology with two keyspaces. Keyspace 0 is stored in all regions. Keyspace 1 stores the keys of keyspace 0 that start with `de/`,
+/// and is restricted to `eu`.
 pub(crate) fn names() -> Arc<Names> {
     let text = r#"cluster_id = "c"
         epoch = 1

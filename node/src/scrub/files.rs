@@ -19,7 +19,7 @@ use crate::open::heal::remedy::{Cure, Remedy, all_shards, keyspaces_of, own_shar
 use crate::open::heal::report;
 use crate::store::damage::{self, DamagedTable};
 
-/// The slow check takes the period of a pass divided by this number.
+/// The slow check is paced to take the period of a pass divided by this number.
 const PERIOD_DIVISOR: u32 = 10;
 
 /// Damaged tables that the node can replace without its operator.
@@ -35,12 +35,12 @@ pub(crate) struct Healable {
 pub(super) struct FileChecks {
     /// Whether the last check found damage.
     pub(super) has_damage: bool,
-    /// Whether something has failed since the last check.
+    /// Whether a check at full speed is needed, because something has failed or a peer has requested a check.
     is_due: bool,
     /// The earliest time at which a persisting failure triggers another check.
     rests_until: Instant,
     was_poisoned: bool,
-    /// Whether the last listing showed directories of damaged files.
+    /// Whether the data directory had any directories of replaced damaged files when `report_healed` last listed it.
     has_healed: bool,
 }
 
@@ -59,7 +59,8 @@ impl FileChecks {
 fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
     let mut verdict = Verdict::default();
     for table in tables {
-        // A damaged table without lost records counts too, because the node is about to restart and replace it.
+        // A damaged table that has lost no records also counts as other damage, because the node is about to restart and replace that
+        // table.
         verdict.has_other_damage |=
             table.lost.is_empty() || table.lost.iter().any(|it| it.family != Some(Family::Data));
         let has_lost_rows = |shard: &&ShardId| table.lost.iter().any(|it| it.overlaps(**shard));
@@ -71,7 +72,7 @@ fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
 }
 
 impl Worker {
-    /// Checks the files if a failure calls for it. Breaks when the node stops.
+    /// Checks the files at full speed if a failure or a peer's request makes that necessary. Breaks when the node stops.
     pub(super) fn watch_files(&mut self) -> ControlFlow<()> {
         if self.files.has_healed {
             self.report_healed();
@@ -90,7 +91,8 @@ impl Worker {
             .upgrade()
             .filter(|_| files.rests_until <= now)
         {
-            // A compaction that meets a damaged block poisons the store.
+            // A compaction that meets a damaged block poisons the store, which then rejects writes until it is reopened. So check the
+            // files when the store becomes poisoned.
             let is_poisoned = store.is_poisoned();
             files.is_due |= store.take_suspicion() || (is_poisoned && !files.was_poisoned);
             files.was_poisoned = is_poisoned;
@@ -168,7 +170,8 @@ impl Worker {
     fn report_tables(&mut self, tables: Vec<DamagedTable>, table_bytes: u64) {
         let had_damage = std::mem::replace(&mut self.files.has_damage, !tables.is_empty());
         if tables.is_empty() {
-            // A compaction may have dropped the damaged table since the last check.
+            // No table is damaged now. Clear any earlier report, because a compaction may have dropped the damaged table since the last
+            // check.
             if had_damage {
                 self.parts.metrics.verification.set_damage(None);
                 self.parts.healable.send_replace(None);
@@ -192,7 +195,8 @@ impl Worker {
                 .any(|it| *it == self.parts.node)
         });
         let held: BTreeSet<ShardId> = held.collect();
-        // A rebuild moves the store aside instead of copying it, but the new store needs as much space as a copy of all shards.
+        // Estimate the space that healing needs. A rebuild moves the old store aside and fetches every shard again, so it needs space
+        // for all shards that the node holds.
         let shards = match remedy.cure {
             Some(Cure::Discard(discard)) => discard.shards,
             _ => held.clone(),
@@ -244,7 +248,7 @@ impl Worker {
         }
     }
 
-    /// Publishes the directories of damaged files, which stay until the operator deletes them.
+    /// Reports the directories in which healing has kept the damaged files. They stay until the operator deletes them.
     pub(super) fn report_healed(&mut self) {
         let directories = report::directories(&self.parts.dir);
         self.files.has_healed = !directories.is_empty();

@@ -104,7 +104,7 @@ fn a_pass_reads_every_record_once_in_bounded_batches() {
 }
 
 #[test]
-fn a_pass_resumes_at_its_shard_after_a_restart_and_saves_no_key() {
+fn a_pass_resumes_at_its_shard_after_a_restart_and_its_progress_file_has_no_user_key() {
     let (dir, (store, bytes)) = (tempfile::tempdir().unwrap(), filled());
     let mut progress = Progress::default();
     while progress.family < 2 || progress.from.is_empty() {

@@ -1,8 +1,8 @@
 //! Accepts connections, up to a limit, because each connection costs a file descriptor and buffers.
 //!
-//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected. The HTTP listener
-//! keeps some of its connection slots as a *reserve* for probes, which it uses only while all other slots are taken
-//! (`http/probes.rs`).
+//! A connection beyond the limit is closed immediately and counted. Existing connections are not affected. The HTTP listener keeps some
+//! of its connection slots as a *reserve* for probes of `/healthz` and `/metrics`, and uses the reserve only while all other slots are
+//! taken (`http/probes.rs`).
 //!
 //! If the cluster has certificates, each TLS handshake runs in its own task and must finish within
 //! [`HANDSHAKE_WITHIN`], so a slow client does not delay others. The first byte distinguishes TLS from plain text, so
@@ -161,7 +161,7 @@ impl Bounded {
                         self.metrics.connection_refused(self.name);
                         continue;
                     };
-                    // Otherwise a reply may wait for the TCP acknowledgement of the previous reply.
+                    // Disable Nagle's algorithm. Otherwise a reply may wait for the TCP acknowledgement of the previous reply.
                     let _ = stream.set_nodelay(true);
                     // A host that has vanished must not keep its connection slot, even if it has no open request.
                     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&probes());
@@ -328,7 +328,7 @@ impl Connection {
         }
     }
 
-    /// Fails if the connection has been in the reserve for too long. Otherwise the task is woken at that time.
+    /// Fails if the connection has used a reserved slot for too long. Otherwise arranges for the task to be woken when that time is up.
     fn check_expiry(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let expiry = self.counted.expiry.as_mut();
         match expiry.is_some_and(|it| it.as_mut().poll(context).is_ready()) {

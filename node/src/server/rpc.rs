@@ -84,7 +84,7 @@ fn pages(
     }
 }
 
-/// Adds a response that directs a browser to the correct address.
+/// Makes a gRPC listener answer other requests, such as a browser's, with a hint about the correct address.
 fn explaining(routes: Routes) -> Routes {
     let router = routes.into_axum_router();
     Routes::from(router.layer(from_fn(http::hints::only_grpc)))
@@ -103,8 +103,9 @@ impl Drop for Rpc {
     }
 }
 
-/// A busy worker polls its sockets after this many tasks (tokio's `Builder::event_interval`). With the default of 61 and tasks that
-/// each serve a full Pipe, a light client's request can stay unread for a tenth of a second.
+/// A busy worker polls its sockets after this many tasks (tokio's `Builder::event_interval`). A task that serves a client's request
+/// stream (`Pipe`) can run for a long time if the stream is full. With the default of 61 such tasks, another client's request can stay
+/// unread for a tenth of a second.
 const TASKS_BETWEEN_LOOKS: u32 = 8;
 
 impl Rpc {
@@ -188,7 +189,8 @@ impl Rpc {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(streams)
-            // Otherwise a client that cancels more than 20 calls at once, as at a shared deadline, loses the connection and all its calls.
+            // Allow as many pending resets as streams. With the default, a client that cancels more than 20 calls at once, for example
+            // because they share a deadline, loses the connection and all its calls.
             .http2_max_pending_accept_reset_streams(Some(streams as usize))
             .accept_http1(true)
             .add_routes(explaining(routes))

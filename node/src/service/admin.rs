@@ -100,7 +100,8 @@ impl Edge {
         shards.filter(|shard| self.holds(*shard))
     }
 
-    /// Returns the node's status. `asker` shows whether the caller connected without TLS.
+    /// Returns the node's status. `asker` shows whether the caller connected without TLS, which affects the reported certificate
+    /// problems.
     pub(crate) fn status_reply(&self, asker: &Who) -> v1::StatusReply {
         let names = &self.names();
         let (status, disk) = (self.driver.status(), self.driver.condition());
@@ -435,7 +436,7 @@ fn standing(standing: &Standing) -> v1::Standing {
 
 /// The regions that vote on a keyspace. The list is empty unless the keyspace also has a read-only region.
 fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
-    // The previous topology's voters are needed until the last stage of rebalancing.
+    // Until rebalancing reaches its last stage, the voters of the previous topology are still needed, so report those voters.
     let under_way = names.under_way().filter(|it| it.stage < Stage::Moved);
     let topology = under_way.map_or(names.topology(), |it| &it.from);
     let has_read_only = topology.read_only.iter().any(|(it, _)| *it == id);

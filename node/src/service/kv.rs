@@ -52,7 +52,8 @@ use crate::wire::{self, Options, Target};
 pub(super) struct KvState {
     /// The levels of requests that do not specify one.
     defaults: DefaultLevels,
-    /// Shared by unary batch reads. Each `Pipe` has its own capacity.
+    /// Limits the keys that all unary batch reads together read concurrently. Each `Pipe` (a client's request stream) has its own
+    /// limit.
     batch_capacity: BatchCapacity,
     hot: HotKeys,
 }
@@ -82,7 +83,7 @@ impl Edge {
         &self.kv.defaults
     }
 
-    /// The capacity that unary batch reads share.
+    /// The limit on concurrently read keys that all unary batch reads share.
     pub(crate) fn batch_capacity(&self) -> &BatchCapacity {
         &self.kv.batch_capacity
     }
@@ -310,7 +311,8 @@ impl Edge {
         })
     }
 
-    /// The strongest default level of the parts that a batch reads.
+    /// The strongest default level among the keyspaces that store the keys of a batch. Keys with certain prefixes may be stored in
+    /// parts of keyspace `id`, which have their own default levels.
     pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
         let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
         let names = self.names();
@@ -423,7 +425,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the next row, or the requested `part` of it. Fails if the values get too large for one reply.
+    /// Adds the next row. If the row is a bundle, `part` selects the requested register. Fails if the values get too large for one
+    /// reply.
     fn add(
         &mut self,
         served: ServedRead,

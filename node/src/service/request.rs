@@ -69,7 +69,7 @@ impl RequestState {
 }
 
 impl Edge {
-    /// The open Pipes of clients.
+    /// The open `Pipe` calls, which are streams on which a client sends many requests.
     pub(crate) fn pipes(&self) -> &Streams {
         &self.requests.pipes
     }

@@ -56,8 +56,8 @@ pub(crate) struct Safeguards {
     pub(crate) keys: Option<Arc<Keyring>>,
     /// The storage engine.
     pub(crate) engine: Engine,
-    /// Whether the node has no data and is waiting for a configuration that includes it. With only its topology file, it would
-    /// start a separate cluster.
+    /// Whether the node has no data and is waiting for a configuration that includes it. If it served with only its topology file, it
+    /// would start a separate cluster.
     pub(crate) is_joining: bool,
 }
 

@@ -51,7 +51,7 @@ use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, Topo
 /// The part of an [`Edge`] that follows and changes the cluster's configuration.
 #[derive(Default)]
 pub(super) struct TopologyState {
-    /// The newest configuration that the names and default levels follow.
+    /// The newest configuration whose topology and default levels this node has applied.
     configuration: watch::Sender<Option<Arc<Configuration>>>,
     /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
     change_turn: tokio::sync::Mutex<()>,
@@ -294,7 +294,8 @@ impl Edge {
         if request.plan_only {
             return Ok(self.validate(&self.names(), request)?.reply);
         }
-        // Every node records the result in its audit log, as `use_configuration`.
+        // The audit line has only a hash of the request. Every node records the resulting configuration in its own audit log, as
+        // `use_configuration`.
         let asked = [request.file.as_str(), &request.set.join("\n")].concat();
         let mut about = format!("sha256 {} of file and values", sha256(asked.as_bytes()));
         if request.back {
@@ -353,8 +354,8 @@ impl Edge {
 
     /// Collects the facts that decide which node numbers can be reused.
     fn reuse(&self, names: &Names) -> Reuse {
-        // A member that has completed a rebalancing stage knows that stage's version. This record is available even while the
-        // member is down.
+        // The newest configuration version that a member is known to have. A member that has completed a rebalancing stage knows that
+        // stage's version, and the configuration records this even while the member is down.
         let known_to = |node: NodeId| {
             let reported = self
                 .heard()
@@ -377,7 +378,8 @@ impl Edge {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
             let due = purge_due(&self.names(), self.driver.now().wall_ms);
-            // A node whose clock is ahead of the others is not writable, so it cannot purge too early.
+            // Purge only while this node accepts writes. A node whose clock is ahead of the others does not accept them, so it cannot
+            // purge too early.
             let Some(request) = due.filter(|_| self.driver.status().writable) else {
                 continue;
             };
@@ -414,8 +416,8 @@ impl Edge {
                 given_up: given_up.clone(),
                 max_rate,
             };
-            // Once a topology has been applied, `before` has the configuration's version and may be newer than `known`. Until then,
-            // use the version of `known`.
+            // Find the version that the proposal follows. Once a topology has been applied, `before` has the configuration's version
+            // and may be newer than `known`. Until then, `before` comes from the topology file, so use the version of `known`.
             let unapplied = known.filter(|it| !it.is_applied());
             let after = unapplied.map_or(before.version(), |it| it.version);
             turn.propose(after, change).await?;
@@ -435,7 +437,8 @@ impl Edge {
                 });
             }
             if !reply.changes.is_empty() && now.epoch() > reply.epoch {
-                // Intermediate versions are not retained, and this change may have been one of them.
+                // The topology is already past the epoch of this change. Intermediate versions are not retained, so it is unknown
+                // whether this change was one of them.
                 return Err(undecided(
                     Reason::UnknownOutcome,
                     "the topology was changed several times during this request",
@@ -507,7 +510,7 @@ impl Edge {
         }
     }
 
-    /// Waits for an offered configuration for which `fits` returns true.
+    /// Waits until `offer` has received a configuration for which `fits` returns true.
     pub(crate) async fn offered(
         &self,
         fits: impl Fn(&Arc<Configuration>) -> bool,

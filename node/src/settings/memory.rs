@@ -56,7 +56,8 @@ fn cgroup_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         lists(controllers, controller).then_some(group)
     })?;
-    // A container mounts only its own group, and may see a group name that is not below it.
+    // In a container, only the container's own group is mounted, and the process's group may be named with a path that is not below
+    // that group. Use the mount point itself in that case.
     let below = Path::new(group).strip_prefix(mounted_group).ok();
     let below = below.filter(|path| !path.components().any(|it| it == Component::ParentDir));
     let top = root.join(mount_point.trim_start_matches('/'));

@@ -63,7 +63,8 @@ pub struct Settings {
     pub protections: Protections,
     /// The regions that do not serve clients.
     pub witnesses: BTreeSet<String>,
-    /// Whether the topology was fetched from another node. No operator keeps that file up to date, so it has no drift.
+    /// Whether the topology was fetched from another node. No operator keeps a fetched file up to date, so the node does not report the
+    /// file's differences from the cluster's configuration.
     pub is_fetched: bool,
     /// Addresses that replace the topology's when dialling a peer, by its name.
     pub dial: BTreeMap<String, String>,
@@ -129,7 +130,8 @@ impl Settings {
         let partial = Partial::merge(flags, environment, file);
         let path = partial.path("topology")?;
         let named = match partial.place("topology") {
-            // If the default file is missing, the usual cause is that no other file was named.
+            // The default path has no location of its own. If that file is missing, point to where `node.toml` should have named a
+            // topology file.
             Place::Unknown => partial.place_in_file("topology"),
             given => given,
         };
@@ -254,8 +256,8 @@ impl Settings {
         self.topology_file().names().map(Arc::new)
     }
 
-    /// Reports a problem if the node would store subject keys unencrypted. They would remain on the disk after an
-    /// erasure.
+    /// Reports a problem if the node would store the encryption keys of data subjects without encryption at rest, or with an engine
+    /// that cannot rotate its data keys. An erased key could then be recovered from the disk.
     fn unencrypted_keys_problem(&self) -> Option<Problem> {
         let (region, _) = self.topology.nodes().find(|(_, it)| it.name == self.node)?;
         let region = &self.topology.regions[region].name;

@@ -11,7 +11,7 @@ pub enum Place {
     Unknown,
     /// On the command line, by this flag.
     Flag(String),
-    /// In the environment.
+    /// In this environment variable.
     Environment(String),
     /// In a file.
     File {

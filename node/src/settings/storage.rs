@@ -28,7 +28,8 @@ pub struct StorageSettings {
     pub scrub_period: Duration,
 }
 
-/// A small cache, which suits a program that embeds nodes. [`StorageSettings::load`] sizes the cache for the machine instead.
+/// The default has a small cache, which suits a program that embeds nodes. [`StorageSettings::load`] sizes the cache for the machine
+/// instead.
 impl Default for StorageSettings {
     fn default() -> StorageSettings {
         StorageSettings {

@@ -383,7 +383,7 @@ fn check_unique(problems: &mut Vec<Problem>, field: &str, name: &str, seen: &mut
     }
 }
 
-/// An address is host:port with a port that is not 0; the host may be a name.
+/// Returns a problem unless the address is `host:port` with a port other than 0. The host may be a name.
 pub(crate) fn address_problem(field: &str, address: &str) -> Option<Problem> {
     let good = address.rsplit_once(':').is_some_and(|(host, port)| {
         let bare = host.starts_with('[') == host.ends_with(']');

@@ -1,4 +1,4 @@
-//! The check at startup of a store that is too large to be verified completely at every startup.
+//! Tests of the startup check for a store that is too large to be verified completely at every startup.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -53,7 +53,7 @@ fn flip_bit(fixture: &Fixture) {
 }
 
 #[test]
-fn startup_reads_the_rows_only_on_request_or_suspicion_and_never_forgets_damage() {
+fn startup_verifies_all_rows_only_if_requested_or_if_damage_is_suspected_or_known() {
     let fixture = Fixture::new();
     fill(&mut fixture.open().unwrap());
     assert!(!start(&fixture, None).unwrap().is_verified);
@@ -64,7 +64,8 @@ fn startup_reads_the_rows_only_on_request_or_suspicion_and_never_forgets_damage(
 
     flip_bit(&fixture);
     assert!(!start(&fixture, None).unwrap().is_verified);
-    // The first error comes from a requested full verification. The second comes from the marker that the first left.
+    // `Fixture::open` requests a full verification, which finds the damage and creates the marker file `suspect`. That file makes the
+    // second startup verify everything too, so it also fails.
     for text in [refusal(fixture.open()), refusal(start(&fixture, None))] {
         assert!(text.contains("hansa serve --rebuild"), "{text}");
     }

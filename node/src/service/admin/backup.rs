@@ -139,8 +139,8 @@ impl Edge {
         placement.readers().contains(self.node) && !self.is_joining()
     }
 
-    /// Resolves a keyspace, and checks that the caller may read and merge its pages. Access to the keys of data subjects also
-    /// requires the `erase` permission, because it lets the caller undo or cause erasures.
+    /// Resolves a keyspace, and checks that the caller may read and merge its pages. A keyspace that holds the encryption keys of data
+    /// subjects also requires the `erase` permission, because access to those keys lets the caller undo or cause erasures.
     pub(in crate::service) fn may_back_up(
         &self,
         asker: &Asker,
@@ -214,7 +214,7 @@ impl Edge {
                 read = rows.map(ControlFlow::Continue);
             }
             if let Err(error) = read {
-                // The client may have disconnected.
+                // Ignore a failure to send the error, because the client may have disconnected.
                 let _ = send(Err(
                     edge.refusal(Failure::from_refusal(cluster, unread(&error)))
                 ));
@@ -248,7 +248,8 @@ impl Edge {
             .keyspace(target.id)
             .ok_or_else(Failure::unknown_keyspace)?;
         let (cluster, rows) = rows_of(target, policy, &request.page)?;
-        // Keys of another part would be unreachable here, and could be stored outside their allowed regions.
+        // Reject keys that this cluster routes to another part (a keyspace for the keys with a given prefix). Requests would never find
+        // them in the target keyspace, and they could end up outside their allowed regions.
         let mut keys = rows.iter().filter_map(|(row, _)| row.parts());
         if keys.any(|it| names.part_for(target.id, &it.partition) != target.id) {
             let message = "the page contains keys that belong to a different part of the \
@@ -299,18 +300,18 @@ impl Edge {
         let merge = Command::Merge(row.clone(), cluster, state);
         self.ask(plain(merge, Level::Eventual, further, deadline))
             .await?;
-        // The strong read below can be skipped only with one replica per region. With several, the write may be acknowledged before
-        // every replica in a quorum has applied it.
+        // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
+        // replicas, the merge may be acknowledged before every replica in a quorum has applied it.
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
             return Ok(());
         }
-        // A later conditional write must see the row, even if it uses a reserved ballot and skips the prepare phase. A strong read
-        // ensures this, because it absorbs the row under a new ballot.
+        // A later conditional write must see the row, even if its proposer reuses a ballot from an earlier write and so skips the
+        // prepare phase. A strong read ensures this, because it merges the row into a value that is chosen under a new ballot.
         let absorbed: Result<Reply, Failure> = self
             .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
             .await;
         match absorbed {
-            // The read absorbed the row. It failed only because the counter's total overflows.
+            // The read has merged the row into the chosen value. It failed only because the counter's total overflows.
             Err(failure) if failure.reason == Reason::Overflow.name() => Ok(()),
             other => other.map(drop),
         }

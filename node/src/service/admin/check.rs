@@ -34,7 +34,8 @@ const UNREACHABLE: &str = "UNREACHABLE";
 /// The error of a peer whose version does not send reports.
 const NOT_SERVED: &str = "NOT_SERVED";
 
-/// The latest reports of the peers, and the time of their arrival. The lock is held while they are requested.
+/// The latest reports of the peers, and the time of their arrival. The lock is held while new reports are requested, so that concurrent
+/// callers share one round of requests.
 #[derive(Default)]
 pub(super) struct PeerReports(Mutex<Option<(Instant, Vec<v1::NodeReport>)>>);
 
@@ -104,7 +105,8 @@ impl Edge {
             ..v1::NodeReport::default()
         };
         let channel = self.neighbours().get(peer.node);
-        // A node that wants to heal may have stopped its heartbeats, and then does not know which peers are reachable.
+        // For a check of files, also call a peer that is considered unreachable. A node that wants to heal may have stopped its
+        // heartbeats, and then does not know which peers are reachable.
         let Some(channel) = channel.filter(|_| peer.reachable || check_files) else {
             return without_report(UNREACHABLE);
         };
@@ -126,7 +128,8 @@ impl Edge {
 /// Derives the cluster's health and the state of each node from the reports.
 fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
     reports.sort_by(|a, b| (&a.region, &a.node).cmp(&(&b.region, &b.node)));
-    // A node of an older version is not a problem. Its peers' replies say whether it is up.
+    // Omit nodes of an older version, which send no report, so that they do not count as failed. The other nodes' reports say whether
+    // they are up.
     let queried = reports.iter().filter(|it| it.error != NOT_SERVED);
     let answers: Vec<Answer> = queried
         .map(|it| {
@@ -141,7 +144,7 @@ fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
     for report in &mut reports {
         if let Some(status) = &mut report.status {
             report.state = membership.state_of(status).to_owned();
-            // With these lists, the reply would grow with the square of the cluster's size.
+            // Drop these lists, because with them the reply would grow with the square of the cluster's size.
             status.peers.clear();
             status.trips.clear();
             status.keyspaces.clear();

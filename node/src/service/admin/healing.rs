@@ -27,7 +27,7 @@ use crate::settings::Names;
 /// The mean time between two attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// The progress of the wait.
+/// The state of this node's wait for its turn to heal.
 #[derive(Default)]
 pub(super) struct HealingTurn(Mutex<Turn>);
 
@@ -107,8 +107,8 @@ impl Edge {
         }
     }
 
-    /// Returns whether this node may discard these shards and heal now. After `true`, the node must restart, because its peers wait
-    /// for it. Before it returns `false`, the call sleeps until the next attempt is due.
+    /// Returns whether this node may discard these shards and heal now. After `true`, the node must restart, because its intent stays
+    /// announced and keeps its peers from healing. Before it returns `false`, the call sleeps until the next attempt is due.
     pub(crate) async fn try_to_take_healing_turn(
         &self,
         shards: &BTreeSet<ShardId>,

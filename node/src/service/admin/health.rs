@@ -119,7 +119,8 @@ impl Edge {
 
     /// Whether the disk has recently completed a sync, or had nothing to sync.
     pub(crate) fn disk_answers(&self) -> bool {
-        // A node whose clock is ahead does not write a clock bound while it waits for the others, so its disk is idle.
+        // A node that wrote while its clock was ahead waits for the other clocks to catch up. It makes no periodic writes during that
+        // wait, so its disk is idle and must not count as unresponsive.
         let waits = self.driver.status().clock_ahead > std::time::Duration::ZERO;
         waits || self.metrics.disk_silent_for() <= DISK_SILENT_MAX
     }
@@ -146,7 +147,8 @@ impl metrics::Health for Edge {
 
     fn check(&self) -> Result<String, String> {
         let levels = match self.levels() {
-            // The node is healthy, so a supervisor that restarts unhealthy nodes must not restart it.
+            // Report success in these states. The node serves no clients but is healthy, so a supervisor that restarts unhealthy nodes
+            // must not restart it.
             Err(down @ (NotServing::Drained | NotServing::Witness | NotServing::Leaving)) => {
                 return Ok(down.to_string());
             }

@@ -39,7 +39,7 @@ fn advice(names: &Names, id: KeyspaceId) -> String {
 fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeyspace> {
     let mut counts: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
     for shard in shards {
-        // The system shard is lost together with the first shard of the first keyspace.
+        // Do not report the system keyspace separately: its shard is lost together with the first shard of the first keyspace.
         if shard.keyspace != KeyspaceId::SYSTEM {
             *counts.entry(shard.keyspace).or_default() += 1;
         }
@@ -63,14 +63,14 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
 
 /// Whether the change from `names` to `next` starts to move a shard of `keyspace` whose only voter is `node`.
 fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: KeyspaceId) -> bool {
-    // Rebalancing that is in progress must remain free to finish or to be rolled back.
+    // Reject nothing while rebalancing is in progress, because it must remain free to finish or to be rolled back.
     if names.under_way().is_some() {
         return false;
     }
     let (old, new) = (names.topology(), next.topology());
     let is_moved = |shard: ShardId| {
         let (voters, replicas) = (old.voters(shard), new.replicas(shard));
-        // A purged keyspace has no replicas.
+        // Empty `replicas` mean that the change purges the keyspace, which does not count as a move.
         voters.nodes().eq([node])
             && !replicas.is_empty()
             && (replicas != old.replicas(shard) || new.voters(shard) != voters)

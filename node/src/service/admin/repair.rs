@@ -44,7 +44,7 @@ impl Edge {
         driver.repair(mend);
         let told =
             async { while driver.status().repair.begun == before && driver.next_status().await {} };
-        // An unresponsive disk blocks the driver. The reply then reports that no repair is running yet.
+        // An unresponsive disk blocks the driver, so limit the wait. After a timeout, the reply reports that no repair is running yet.
         let _ = tokio::time::timeout(REPAIR_BEGINS_WITHIN, told).await;
     }
 

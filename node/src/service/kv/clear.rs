@@ -127,7 +127,8 @@ fn prefix_of(target: Target, request: &v1::ClearRequest) -> Result<Bytes, Failur
     }
 }
 
-/// A page token consists of a checksum, which also covers the range, and the storage key at which to continue.
+/// Builds a page token: a checksum, followed by the storage key at which to continue. The checksum also covers `prefix`, so the token
+/// is valid only for the same range.
 fn token_of(position: &[u8], prefix: &[u8]) -> Bytes {
     let checksum = xxh3_64_with_seed(position, xxh3_64(prefix)).to_be_bytes();
     [&checksum[..], position].concat().into()

@@ -27,8 +27,9 @@ impl Edge {
         command: &Command,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        // The level is certain for a compare-and-set, and for a keyspace that has always been strong-only. Once the cluster has a
-        // configuration, only bundles qualify, because other keyspaces may have become strong-only since the first attempt.
+        // The first attempt's level is certain for a compare-and-set, and for a keyspace that has always accepted only strong writes.
+        // Once the cluster has a configuration, keyspace settings can change. Only bundles then qualify, because other keyspaces may
+        // have become strong-only since the first attempt.
         let was_strong_only = target.is_strong_only()
             && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
         let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));

@@ -70,7 +70,7 @@ impl Edge {
         if common < least.into() {
             return Err(Failure::too_few(least));
         }
-        // A session token would reveal when an element was last added.
+        // Omit the session token, because it would reveal when an element was last added.
         let header = one.header.map(|it| v1::ReplyHeader {
             session_token: Bytes::new(),
             ..it

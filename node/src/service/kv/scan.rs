@@ -30,7 +30,7 @@ use crate::limits::{
 use crate::service::Edge;
 use crate::wire::{self, Options, Target};
 
-/// Rows in the first read of a page of partition keys. Later reads adapt to the size of the partitions.
+/// The number of rows in the first read of a page that lists partition keys. Later reads adapt to the size of the partitions.
 const FIRST_PROBE_ROWS: usize = 16;
 
 /// A page while it is assembled.
@@ -80,8 +80,9 @@ impl Edge {
             // Boxed, so that it does not enlarge the future of every request.
             let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
             let (reply, items) = page.await?;
-            // An oversized reply would end a Pipe and all of its open requests. Only bundles can cause this, because each of their
-            // registers repeats the key.
+            // If the reply is too large, retry with half as many items, because an oversized reply would end the client's request
+            // stream (`Pipe`) and all of its open requests. Only bundles can cause this, because each of their registers repeats the
+            // key.
             if reply.encoded_len() + PIPE_REPLY_BYTES <= MESSAGE_BYTES_MAX {
                 return Ok(reply);
             }
@@ -174,8 +175,8 @@ impl Edge {
             let mut rows = self.visible_rows(target, query, stored, options).await?;
             if query.select == RangeSelect::PartitionKeys {
                 rows.dedup_by(|row, before| row.key == before.key);
-                // Skip the rest of the last partition. Then size the next read: small partitions make it longer, and large ones
-                // make it shorter.
+                // Skip the remaining rows of the last partition key that was found. Then size the next read by the number of keys
+                // found, so that it fetches many rows if partitions are small, and few rows if they are large.
                 if let Some(last) = rows.last() {
                     let first = target.any_row(&last.key, b"", None)?;
                     let partition = KeyRange::sort_keys(&first, b"", UNBOUNDED);
@@ -205,7 +206,8 @@ impl Edge {
                 RangeSelect::Count | RangeSelect::PartitionKeys => {
                     self.driver.monotonic() >= halfway
                 }
-                // The rows of one key come from one read, so that a page never shows a part of an atomic write.
+                // A page for one partition key ends after one read, so that it does not combine rows from before and after an atomic
+                // write.
                 RangeSelect::Unspecified | RangeSelect::Keys => {
                     matches!(query.extent, Extent::Key(_))
                 }
@@ -289,7 +291,7 @@ impl Edge {
                 rows.push(scanned(is_map, row)?);
             }
         }
-        // Erased rows must not be listed or counted, and must not use up the limit.
+        // Decrypting removes the rows of erased data subjects, which must not be listed or counted, and must not use up the limit.
         let is_encrypted = self.names().keys_of(target.id).is_some();
         if query.decrypts && is_encrypted {
             self.decrypt_rows(target.id, &mut rows, options.deadline)

@@ -41,7 +41,7 @@ pub(crate) struct ServedRead {
 impl ServedRead {
     /// Adds another read of the same request. The combined guarantee is the weaker of the two.
     pub(crate) fn join(&mut self, other: &ServedRead) {
-        // The reads ran concurrently, so the maximum counts and not the sum.
+        // The reads ran concurrently, so report the larger number of round trips instead of their sum.
         let trips = &mut self.reply.receipt.wan_round_trips;
         *trips = (*trips).max(other.reply.receipt.wan_round_trips);
         self.reply.join(&other.reply);

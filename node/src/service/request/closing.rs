@@ -1,7 +1,7 @@
 //! Ends the long-lived streams of a node that shuts down, without losing a request on them.
 //!
-//! * A Pipe stops reading, answers the requests that it has read, and ends with a status that says so. The client can then send
-//!   its unanswered requests to another node.
+//! * A `Pipe` (a client's request stream) stops reading, answers the requests that it has read, and ends with a status that says so.
+//!   The client can then send its unanswered requests to another node.
 //! * An incoming peer link sends `closing` and continues to read until the peer ends the stream.
 
 use std::pin::Pin;

@@ -1,11 +1,11 @@
 //! Adds the row's current value to the error of a failed compare-and-set.
 //!
-//! The core reports only the version that the condition found. The core logs that version before it replies, so an eventual read
-//! almost always returns that version or a later strong write, without a round trip between regions. If it does not, a strong read
-//! follows.
+//! The core reports only the etag of the version that the condition found. The core stores that version before it replies, so an
+//! eventual read almost always returns that version or a later strong write, without a round trip between regions. If the eventual read
+//! returns anything else, a strong read follows.
 //!
-//! A compare-and-set requires the permission to get its row, and has passed the residency check. The reads take the same path as a
-//! client's get, which decrypts the value and selects the register of a bundle.
+//! The reads need no authorization of their own: a compare-and-set already requires the permission to get its row, and has passed the
+//! residency check. They take the same path as a client's get, which decrypts the value and selects the register of a bundle.
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,8 @@ impl Edge {
             Err(failure) if failure.has_reason(Reason::ConditionFailed) => failure,
             other => return other,
         };
-        // The outcome is definite. A slow read must not turn it into a timeout at the client, whose outcome would be unknown.
+        // The write is known not to have been applied. Give the read only half of the remaining time, so that a slow read does not turn
+        // this definite failure into a timeout at the client, whose outcome would be unknown.
         let budget = wire::budget(deadline_ms, within).unwrap_or_default();
         let time = budget.saturating_sub(began.elapsed()) / 2;
         let read = timeout(time, self.read_current(id, get, &failure, time)).await;

@@ -48,7 +48,8 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
 pub(crate) const JOIN: &str = "/hansa.v1.Cluster/Join";
 
 impl Edge {
-    /// Identifies the caller from its credentials. A node that is about to learn the access rules waits briefly for them.
+    /// Identifies the caller from its credentials. If this node does not know the access rules yet but is likely to get them soon,
+    /// because it has just started or can reach a quorum, the call waits briefly for them.
     pub(crate) async fn identify(&self, shown: &Credentials) -> Asker {
         let asker = self.access().identify(shown, self.driver.now());
         let comes_soon =
@@ -105,7 +106,8 @@ impl Edge {
         }
     }
 
-    /// Like `permit`, but also counts a rejection in the audit log. Nothing else counts the rejections of operator calls.
+    /// Like `permit`, but also counts a rejection in the audit log. Operator calls use this, because they do not pass through
+    /// `Edge::serve`, which counts the outcomes of requests for data.
     pub(in crate::service) fn require(
         &self,
         asker: &Asker,

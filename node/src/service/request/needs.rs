@@ -23,7 +23,8 @@ pub(super) fn each_need<E>(
     mut each: impl FnMut(Need<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let needs = |verb, key: &[u8]| {
-        // All other requests have already been routed to their part.
+        // A batch get or an overlap can have keys in different parts (keyspaces for a key prefix), so route each key here. All other
+        // requests have already been routed to their part.
         let part = |id| {
             if matches!(body, Ask::BatchGet(_) | Ask::Overlap(_)) {
                 names.part_for(id, key)
@@ -68,7 +69,7 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
         Ask::Get(it) => needs(Verb::Get, &it.key),
         Ask::Put(it) => needs(Verb::Put, &it.key),
         Ask::Delete(it) => needs(Verb::Delete, &it.key),
-        // The reply reveals the number of rows, and its page token contains a row's key.
+        // A clear also needs `scan`, because its reply reveals the number of rows, and its page token contains a row's key.
         Ask::Clear(it) => {
             needs(Verb::Delete, &it.key)?;
             needs(Verb::Scan, &it.key)
@@ -90,7 +91,7 @@ fn each_verb<E>(body: &Ask, mut needs: impl FnMut(Verb, &[u8]) -> Result<(), E>)
             needs(Verb::Overlap, &it.key)?;
             needs(Verb::Overlap, &it.other_key)
         }
-        // A failed condition reveals the current value.
+        // A compare-and-set also needs `get`, because a failed condition reveals the current value.
         Ask::CompareAndSet(it) => {
             needs(Verb::Get, &it.key)?;
             needs(
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_get_needs_permission_for_every_key_in_its_own_part() {
+    fn batch_get_checks_each_key_against_the_keyspace_that_stores_it() {
         crate::mutant::holds_unless(DiskMutant::FirstKeyChecked, || {
             let keys = ["fr/1", "de/1"].map(|key| v1::BatchKey {
                 key: key.into(),

@@ -70,7 +70,7 @@ pub(super) fn route(names: &Names, body: &mut Ask) -> Result<Option<PartCursor>,
         Ask::Scan(it) if it.key.is_empty() => return route_scan(names, it),
         Ask::Changes(it) if it.key.is_empty() => return route_changes(names, it).map(|()| None),
         Ask::BatchGet(_) | Ask::Overlap(_) => return Ok(None),
-        // A consumer is created for a specific part.
+        // These requests need no routing, because a consumer follows only the keyspace or part for which it was created.
         Ask::Pull(_) | Ask::Ack(_) | Ask::Consumers(_) => return Ok(None),
         Ask::Changes(it) => (&mut it.keyspace, &it.key),
         Ask::Get(it) => (&mut it.keyspace, &it.key),
@@ -138,7 +138,7 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
         [TOKEN_VERSION, at, ..] if usize::from(at) < all.len() => (at, scan.page_token.slice(2..)),
         _ => return Err(Failure::page_token()),
     };
-    // The limit covers all parts together, so each part gets what the earlier pages have left of it.
+    // The limit covers all parts together, so reduce it to the number of remaining rows that the page token records.
     let mut remaining = None;
     if let Some(range) = scan.range.as_mut().filter(|it| it.limit > 0) {
         if !scan.page_token.is_empty() {

@@ -40,8 +40,8 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
 impl Edge {
     /// Serves `POST /v1/kv/request_id`: returns an ID for one write.
     ///
-    /// The ID has its own session, so concurrent writes cannot overtake it. Its clock value is current and identifies this node.
-    /// The write therefore needs no other node, and no deduplication record from before a restart.
+    /// Each ID has a new session number, so it is independent of the sequence numbers of concurrent writes. Its clock value is current
+    /// and identifies this node. The write therefore needs no other node, and no deduplication record from before a restart.
     ///
     /// The call requires no permission: it reveals only the node's clock, which every error reports too.
     pub(crate) fn new_request_id(&self) -> Result<v1::RequestId, Failure> {
@@ -71,7 +71,8 @@ impl Edge {
             return Ok(());
         };
         check_complete(id)?;
-        // Reject a counter or a Unix time in this field. It would look like a very old ID, whose outcome is unknown.
+        // Reject a value that is far too small to be a clock value, such as a counter or a Unix time. It would look like a very old ID,
+        // whose outcome is unknown.
         if id.issued_hlc < Hlc::from_ms(self.driver.now().wall_ms / 2).0 {
             return Err(not_issued("the value is not a server clock value"));
         }
@@ -81,9 +82,10 @@ impl Edge {
         let names = self.names();
         let node = match teller(id.issued_hlc) {
             issuer if usize::from(issuer.0) < names.nodes().len() => issuer,
-            // The row itself remembers strong writes, so the node does not matter.
+            // The issuer is unknown, but any node can deduplicate a strong write, because the row itself records its request ID.
             _ if is_strong => self.node,
-            // An unknown issuer cannot be a removed node, whose number stays listed. It may be a new node that has applied the write.
+            // Reject other writes. An unknown issuer cannot be a removed node, because the numbers of removed nodes stay listed. It may
+            // be a new node that has already applied the write.
             _ => {
                 return Err(not_issued(
                     "the value was not issued by a node that this node knows; if this is a retry, send it to the node \
@@ -93,7 +95,8 @@ impl Edge {
         };
         id.attempt = UNSAID;
         id.first_node = names.node_name(node).to_owned();
-        // The requested level. If it is unspecified, `check_default_unchanged` verifies the default.
+        // Record the requested level as that of the first attempt. If it is unspecified, `check_default_unchanged` verifies that the
+        // default level has not changed since.
         id.first_level = *level;
         Ok(())
     }

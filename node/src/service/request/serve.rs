@@ -1,7 +1,7 @@
 //! The single entry point for requests for data.
 //!
-//! Every call of `hansa.v1.Kv` is represented as the body of a `Pipe` request, whether it arrived as a unary call, on a
-//! `Pipe` or over HTTP. It then passes through [`Edge::serve`], so the rules for all requests are implemented once.
+//! Every call of `hansa.v1.Kv` is represented as the body of a request on a `Pipe` (a client's request stream), whether it arrived as a
+//! unary call, on a `Pipe` or over HTTP. It then passes through [`Edge::serve`], so the rules for all requests are implemented once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) within: TransportTimeout,
     /// The trace context from the transport's headers.
     pub(crate) traceparent: Option<&'a str>,
-    /// The capacity that the batch reads of the request's `Pipe` share, or `None` for a unary or HTTP call.
+    /// The limit on concurrently read keys that the batch reads of the request's `Pipe` share, or `None` for a unary or HTTP call.
     pub(crate) batch_capacity: Option<&'a BatchCapacity>,
 }
 
@@ -117,7 +117,7 @@ impl Edge {
             }
             Ok(reply)
         };
-        // If passed by value, the future would be stored twice in each wrapping future, and be copied for every request.
+        // Pin the future here. If passed by value, it would be stored twice in each wrapping future, and be copied for every request.
         let served = pin!(served);
         let counted = self.counted(
             command,
@@ -153,7 +153,7 @@ impl Edge {
     ) -> Result<Reply, Failure> {
         let within = asked.within;
         let reply = match body.clone() {
-            // This call is not checked again, because it may already have changed something.
+            // Return without the second permission check, because this call may already have changed a consumer.
             Ask::Consumers(it) => {
                 return self
                     .consumers(asker, it, within)
@@ -263,7 +263,7 @@ impl Edge {
         };
         let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
-        // With several preferences, the reply names the level that was achieved.
+        // Count the level in the reply if there is one. With ranked preferences, it is the level that was achieved.
         let level = header.map_or(level, |it| word(it.level()));
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
@@ -320,7 +320,7 @@ impl Edge {
         let met =
             async { while !driver.status().strong_available && driver.next_status().await {} };
         let began = Instant::now();
-        // After a timeout, the core reports that no quorum is reachable.
+        // After a timeout, submit the request anyway. The core then reports that no quorum is reachable.
         let _ = timeout(most, met).await;
         spend(began.elapsed(), options, within);
     }

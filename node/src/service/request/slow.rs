@@ -38,7 +38,7 @@ impl SlowLog {
             took,
         } = request;
         let keyspace = keyspace.unwrap_or("unknown");
-        // In JSON logs, the field `level` is the severity.
+        // Log the level as `consistency`, because the field `level` is the severity in JSON logs.
         let consistency = level;
         tracing::warn!(
             keyspace,

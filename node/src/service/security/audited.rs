@@ -25,7 +25,8 @@ pub(crate) fn outcome<T>(result: &Result<T, Failure>) -> &'static str {
         .map_or_else(|failure| failure.reason, |_| "ok")
 }
 
-/// Reports the outcome of a request exactly once, even if the caller disconnects. A write may still be applied in that case.
+/// Reports the outcome of a request exactly once. If the caller disconnects first, the outcome is `abandoned`, although a write may
+/// still be applied.
 pub(crate) struct OutcomeGuard<F: Fn(&'static str)> {
     tell: F,
     outcome: &'static str,
@@ -128,7 +129,8 @@ impl Edge {
         })
     }
 
-    /// Periodically writes the call counts and the changed facts to the audit log, until the future is dropped.
+    /// Periodically writes to the audit log, until the future is dropped: the call counts, and any changes of the node's state
+    /// (`facts`).
     pub(in crate::service) async fn write_audit_periodically(self: Arc<Edge>) {
         let (mut written, mut witnessed) = (Vec::new(), Instant::now());
         while self.security.audit.is_some() {
@@ -153,11 +155,12 @@ impl Edge {
     pub(crate) async fn finish_audit(self: &Arc<Edge>) {
         let mut events = self.witnessed();
         events.push(Event::new("stop", None));
-        // A failure is logged and counted.
+        // Ignore a failure, which the audit log has already logged and counted.
         let _ = self.write_audit(events).await;
     }
 
-    /// The facts that get an audit line whenever they change.
+    /// The properties of the node that get an audit line whenever they change, such as its certificate and the version of its access
+    /// rules.
     fn facts(&self) -> Vec<(&'static str, String)> {
         let refused = Some(self.border().refused()).filter(|it| *it > 0);
         let identity = self
@@ -200,8 +203,9 @@ impl Edge {
             .collect()
     }
 
-    /// Records the heads of the audit logs of the other nodes in this region, and of nodes that are alone in their region. A head
-    /// may leave its region, because a hash reveals nothing.
+    /// Returns events that record the head (the last line's number and hash) of other nodes' audit logs, so that truncating those logs
+    /// can be detected. They cover the nodes of this region, and nodes that are alone in their region. A head may leave its region,
+    /// because a hash reveals nothing.
     fn witnessed(&self) -> Vec<Event> {
         let names = self.names();
         let regions = names.topology().regions.iter();

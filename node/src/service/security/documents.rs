@@ -57,7 +57,8 @@ impl Edge {
                 .document::<D>(Level::Eventual, DEFAULT_LEVELS_INTERVAL)
                 .await
             {
-                // Usually the latest change has not yet reached the replica that was read.
+                // The register is older than this node's copy. Usually the latest change has not yet reached the replica that was read.
+                // If this keeps happening, the replicas may have lost the change, so write it back.
                 Ok((found, _)) if found.version() < D::applied(&self) => {
                     older += 1;
                     match older % DEFAULT_LEVELS_OLDER {
@@ -74,7 +75,7 @@ impl Edge {
                 }
                 Err(failure) => Err(failure),
             };
-            // The replicas of the register may be down. Each error is logged only once.
+            // Polls keep failing while the replicas of the register are down, so do not log the same error twice in a row.
             if let Err(Failure { message, .. }) = looked
                 && last.as_ref() != Some(&message)
             {

@@ -188,7 +188,8 @@ impl Edge {
                     .iter_mut()
                     .filter_map(|it| it.change.as_mut());
                 let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
-                // Count the deliveries as tries even if a value is damaged. Otherwise that value would make every later pull fail.
+                // Count the deliveries as attempts even if a value is damaged. Otherwise the damaged change would be due again at once,
+                // and would make every later pull fail.
                 if outcome
                     .as_ref()
                     .err()
@@ -325,7 +326,8 @@ impl Edge {
         Ok(values)
     }
 
-    /// Returns the subject's current key, or `None` if the subject was erased. A stored value with another key ID predates an erasure.
+    /// Returns the subject's current key, or `None` if the subject was erased. If a stored value names another key ID, that value was
+    /// written before an erasure.
     async fn key_to_read(
         &self,
         keys: KeyspaceId,
@@ -341,7 +343,8 @@ impl Edge {
         if let Some(key) = key.filter(|key| stored.iter().all(|it| key.is_of(it))) {
             return Ok(Some(key));
         }
-        // A value may arrive before its key, so only a majority can confirm an erasure.
+        // The local key is missing or does not match. A value may be replicated before its key, so only a read from a majority can
+        // confirm an erasure.
         self.read_key(&row, Level::Strong, deadline)
             .await
             .map_err(unreachable)
@@ -372,8 +375,8 @@ impl Edge {
         }
     }
 
-    /// Whether to merge a subject's key from another cluster. An existing key is never replaced: it is not in any backup, so the
-    /// values that it encrypts would be lost.
+    /// Whether to merge a subject's encryption key from a backup. An existing key is never replaced by a different key: the existing
+    /// key is not in any backup, so the values that it encrypts would be lost.
     pub(in crate::service) async fn should_merge_key(
         &self,
         row: &Row,

@@ -87,7 +87,8 @@ impl Edge {
     async fn catch_up(&self, row: Row, deadline: Duration) -> Result<(), Failure> {
         let read = |level| -> Request { plain(Command::Get(row.clone()), level, 0, deadline) };
         let decided = self.ask(read(Level::Strong)).await?.answer;
-        // A node without a replica reads from the replicas, and each of them confirms separately.
+        // A node without a replica has no local copy to verify. It reads from the replicas, and each of them confirms the erasure
+        // separately.
         if !self.holds(row.shard()) {
             return Ok(());
         }

@@ -3,7 +3,8 @@
 //! The request carries the reader's whole position, so a node keeps no state per reader and any node can serve the next
 //! request. The core reads changes from the replication logs ([`hansa_consistency::changes`]). A call reads only up to
 //! a *tip*, a position up to which the logs are complete and durable (`driver/tips.rs`), so it never returns a change
-//! that a crash could undo. Calls for the same keyspace share one reader (`feed.rs`).
+//! that a crash could undo. Calls for the same keyspace share a *feed*, which reads each log entry once and caches the latest pages
+//! (`feed.rs`).
 //!
 //! # Reading order
 //!
@@ -82,7 +83,7 @@ struct ChangesQuery {
     /// If the request follows a single partition key, a row with that key.
     key: Option<Row>,
     current_only: bool,
-    /// Whether to return the changes as they were logged.
+    /// Whether to return the changes in the form in which they were logged, as `Admin.ReadLog` does for continuous backups.
     is_log: bool,
     /// The three deadlines: for a change to arrive, for this node to catch up with the cursor, and for the whole call.
     waits_until: Instant,
@@ -132,7 +133,8 @@ impl Edge {
             );
             Failure::rejected(Reason::Overloaded, why)
         })?;
-        // Without heartbeats, an idle replica does not read its clock, so its stable time would stand still.
+        // Without a reachable peer there are no heartbeats, so an idle replica does not read its clock. Make it read the clock, because
+        // otherwise the stable time (up to which all replicas have all writes) would not advance.
         if asked.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
             self.driver.resolve_now();
         }
@@ -268,7 +270,7 @@ impl Edge {
             self.check_strong_stream(resolved, filter)?;
         }
         let cursor = match &wanted.start {
-            // Starting before the stable time is known would deliver the whole history.
+            // Wait until the stable time is known. A stream that started earlier would deliver the whole history.
             Start::Now | Start::Rows | Start::Time(_)
                 if resolved.is_stable && resolved.times.is_empty() =>
             {
@@ -297,7 +299,8 @@ impl Edge {
         Ok(FeedRead::Page(page, tip))
     }
 
-    /// Converts the error of a whole feed, and names the keyspace if it is lost.
+    /// Converts an error that the feed reports instead of a tip. If the error says that the keyspace is lost, adds the keyspace's name
+    /// and the recovery advice.
     fn stream_failure(&self, filter: &Filter, refusal: Refusal) -> Failure {
         let refusal = match filter.shards.first() {
             Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),

@@ -1,7 +1,8 @@
 //! Named consumers: change streams whose position the cluster stores, similar to Kafka consumer groups.
 //!
-//! Workers fetch changes with `Kv.Pull` and acknowledge them with `Kv.Ack`. Delivery is at least once. [`state`]
-//! defines the terms and the protocol, and has no I/O. The other files add the storage, timers and request handling.
+//! Workers fetch changes with `Kv.Pull` and acknowledge them with `Kv.Ack`. Delivery is at least once. The nodes from which workers
+//! pull are the consumer's *members*. [`state`] defines the other terms and the protocol, and has no I/O. The other files add the
+//! storage, timers and request handling.
 //!
 //! # Reading order
 //!
@@ -178,7 +179,8 @@ impl Edge {
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
         let with_rows = from == Some(&Asked::Rows(true));
         let refused = match with_rows {
-            // While a cursor lists existing rows it contains a key, and the consumer's register is also stored in other regions.
+            // A cursor that lists existing rows contains a row's key. The cursor is saved in the consumer's register, which is also
+            // stored outside the keyspace's regions.
             true if is_restricted => Some(
                 "a consumer of a restricted keyspace cannot start with the existing rows, \
                  because its saved position would store keys outside the allowed regions",
@@ -341,7 +343,8 @@ impl Edge {
         Ok(all)
     }
 
-    /// Runs the maintenance of all consumers until the future is dropped. Every node does this, because an idle consumer has no member.
+    /// Updates the consumers' metrics and deletes unused snapshots of parked changes, until the future is dropped. Every node does
+    /// this, because a consumer from which no worker pulls has no member.
     pub(in crate::service) async fn watch_consumers(&self) {
         tokio::join!(self.update_consumer_metrics(), self.sweep_parked());
     }

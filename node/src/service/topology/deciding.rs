@@ -28,8 +28,8 @@ impl ChangeTurn<'_> {
         self.edge.configuration()
     }
 
-    /// Proposes a change to version `after`, and returns when a later version is in effect. That version may contain another
-    /// change.
+    /// Proposes a change on top of version `after`, and returns when a later version is in effect. That version may contain another
+    /// node's change instead of this one.
     pub(super) async fn propose(&mut self, after: u64, change: Change) -> Result<(), Failure> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.edge.driver.propose(Proposal {

@@ -1,4 +1,5 @@
-//! `Admin.SetDefaultLevel`: stores default levels in the cluster configuration, and applies them.
+//! `Admin.SetDefaultLevel`: stores the keyspaces' default consistency levels in the cluster configuration, and applies them. Until the
+//! cluster has a configuration, the levels are stored in a strong register instead (`format1.rs`).
 
 use std::sync::Arc;
 
@@ -40,8 +41,8 @@ impl Edge {
             }
             let chosen = self.change_document(change).await?;
             match self.driver.status().configuration {
-                // The first configuration was created meanwhile, and may have copied the register before this change. Repeat the
-                // change there.
+                // The first configuration was created meanwhile, and may have copied the levels from the register before this change.
+                // Repeat the change in the configuration.
                 Some(_) => self.change_levels(set).await,
                 None => Ok(chosen),
             }

@@ -139,8 +139,8 @@ fn asking(request: &v1::JoinRequest, heard: Instant) -> Result<JoiningNode, Fail
 }
 
 impl Edge {
-    /// Registers a node that waits to join. The caller must be authorized, because the next `apply` can send the cluster's rows to
-    /// the address that it gives.
+    /// Registers a node that waits to join. The caller must be authorized, because the next `hansa topology apply` can send the
+    /// cluster's rows to the address that the caller gives.
     pub(crate) async fn join(
         &self,
         shown: &Credentials,
@@ -150,8 +150,8 @@ impl Edge {
             self.names(),
             request.node.as_ref().map_or("", |it| &it.name),
         );
-        // A removed node cannot rejoin on its certificate alone. An operator must add it by name; raising a region's node count is
-        // not enough.
+        // A removed node cannot rejoin on its certificate alone, because raising a region's node count would then add it again. An
+        // operator must add it by name.
         let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
         let may_be_denied = self.access().version().is_none() || self.access().denies(shown);
         if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {

@@ -1,5 +1,5 @@
-//! Checks that every settings error gives the location of the value, or the place where a missing value
-//! belongs. Each row makes one change to a valid file.
+//! Checks that every settings error gives the location of the value, or the place where a missing value belongs. Each entry of the
+//! tables below makes one change to a valid file.
 
 use super::*;
 

@@ -33,11 +33,12 @@ use crate::wire::{self, Target};
 /// The name of the internal row, in shard 0, that records the progress of a restore into its keyspace.
 const PROGRESS_ROW: &[u8] = b"restore";
 
-/// The staleness bound for reading a quota. An undo waits this long first, so it sees what any earlier attempt has taken.
+/// The staleness bound for reading a quota. An undo waits this long before it reads, so that it sees any amount that an earlier attempt
+/// has subtracted.
 const QUOTA_STALENESS: Duration = Duration::from_secs(2);
 
-/// How long one request has the exclusive right to lower a quota. The lease lasts longer than that request, and longer than any
-/// other request that has already read the quota.
+/// How long one request has the exclusive right to lower a quota. The lease outlasts the longest deadline, so it expires only after
+/// that request has ended, and after any other request that has already read the quota has ended.
 const QUOTA_LEASE: Duration = Duration::from_millis(DEADLINE_MAX_MS + 5000);
 
 /// The number of shards that are checked for rows concurrently.
@@ -87,10 +88,11 @@ fn is_value_of(found: &Found, state: Option<&State>) -> bool {
 /// Whether a row is still in the state `after`, given the value and the etag that a read returned.
 fn is_unchanged_since(after: &State, found: &Found, etag: &Bytes, now: Hlc) -> bool {
     match after {
-        // The etag also changes when shares move between nodes.
+        // Compare the totals of a quota, because its etag also changes when shares move between nodes.
         State::Quota(_) => is_value_of(found, Some(after)),
         _ if etag.is_empty() => !after.is_found(now),
-        // The etag of a read may have a suffix, which marks an expired row or holds the context of siblings.
+        // Compare only the start, because the etag of a read may have a suffix, which marks an expired row or holds the context of
+        // siblings.
         _ => etag.starts_with(&after.etag()),
     }
 }
@@ -263,7 +265,8 @@ impl Edge {
                 };
                 scans.push(self.ask(scan_first_row(shard, deadline)));
             }
-            // The context of a scan covers the rows that it returns and the tombstones that it omits.
+            // The session context in a scan's reply covers both the returned rows and the omitted tombstones. It is therefore empty
+            // only if the shard has neither.
             let replies = try_join_all(scans).await?;
             if replies.iter().any(|it| it.context.newest() > Hlc::ZERO) {
                 return Ok(true);
@@ -291,7 +294,7 @@ impl Edge {
         Ok(reply)
     }
 
-    /// Returns `false` if the row belongs to an erased subject.
+    /// Restores one row. Returns `false`, and restores nothing, if the row belongs to an erased data subject.
     async fn restore_row(
         &self,
         to: &Destination,
@@ -396,7 +399,8 @@ impl Edge {
         if matches!(after, State::Quota(_)) {
             return Ok(outcome);
         }
-        // A strong write under a reserved ballot would not see the merge. A strong read ends that reservation.
+        // A proposer that reuses the ballot of its previous strong write skips the prepare phase, and would not see the merge. A strong
+        // read invalidates that ballot. Its etag also shows whether another write has replaced the merged value.
         let get = plain(Command::Get(row), Level::Strong, 0, to.deadline);
         Ok(match (self.ask(get).await?.answer, written) {
             (Answer::Read { etag, .. }, Some(written)) if !etag.starts_with(&written) => {
@@ -464,9 +468,11 @@ impl Edge {
     ) -> Result<(), Failure> {
         let own = self.names().cluster();
         let cluster = match &change {
-            // Use a foreign cluster ID. The core would drop or restamp an old register of its own cluster after tombstone collection.
+            // Present the register as coming from another cluster. The core would drop an old register of its own cluster, or give it a
+            // new version, if tombstones have been collected since it was written.
             State::Register(_) => ClusterId(!own.0),
-            // Use this cluster's ID. The core changes the writer IDs in a foreign state, but an undo must refer to the original writers.
+            // Use this cluster's ID. The core changes the writer IDs in a state from another cluster, but an undo must refer to the
+            // original writers.
             _ => own,
         };
         self.merge_row(&to.policy, to.deadline, row, cluster, change)

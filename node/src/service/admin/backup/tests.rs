@@ -107,7 +107,7 @@ fn page_rows_are_decoded_with_the_keyspace_ids_of_the_target_cluster() {
     let other_type = rows_in("stock", &page.page).unwrap_err();
     assert_eq!(other_type.reason, "WRONG_TYPE");
     for end in 1..page.page.len() {
-        // A cut between two rows gives a valid shorter page, which only the checksum detects.
+        // A page that is truncated between two rows is a valid shorter page, so only the checksum detects that truncation.
         if let Ok((_, rows)) = rows_in("profiles", &page.page.slice(..end)) {
             assert!(rows.len() < 3);
         }

@@ -75,7 +75,8 @@ pub(super) struct Query<'a> {
     pub(super) has_range: bool,
     /// Whether encrypted values are decrypted, which also removes the rows of erased subjects.
     pub(super) decrypts: bool,
-    /// The requested registers of a bundle. They share one stored row, so the extent cannot select them.
+    /// Together with `sort_bounds`, selects the requested registers of a bundle. They share one stored row, so the extent cannot select
+    /// them.
     sort_prefix: &'a [u8],
     sort_bounds: Bounds<'a>,
 }
@@ -153,8 +154,8 @@ impl<'a> Query<'a> {
         sort.starts_with(self.sort_prefix) && RangeBounds::<[u8]>::contains(&self.sort_bounds, sort)
     }
 
-    /// A hash that ties page tokens to this query. It must not change for scans without a range, so that such a scan can continue
-    /// on a node of an earlier release.
+    /// A hash that ties page tokens to this query. For scans without a `Range`, the hash must stay the same across releases, so that
+    /// such a scan can continue on a node of an earlier release.
     pub(super) fn seed(&self) -> u64 {
         let mut name = BytesMut::new();
         if let Some(range) = self.extent.range(0) {

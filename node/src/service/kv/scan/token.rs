@@ -19,7 +19,7 @@ const LIMITED_VERSION: u8 = 3;
 /// Where a scan continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Position {
-    /// The index of a range of the extent.
+    /// Which of the query's key ranges is being read. A scan of a whole keyspace has one range per shard.
     pub(super) index: u16,
     /// The start of the rest of that range, or its end if the scan is descending.
     pub(super) from: Bytes,
@@ -176,7 +176,7 @@ mod tests {
             assert!(Position::from_token(&Bytes::from(bytes), &whole).is_err());
             assert!(Position::from_token(&token.slice(..at), &whole).is_err());
         }
-        // Another scan over the same shard, and a shard that does not exist.
+        // The token is rejected by another scan over the same shard, and by a scan of a keyspace that lacks the token's shard.
         let key = Extent::Key(KeyRange::new(
             Bytes::from_static(&[0, 2, 0, 3]),
             Bytes::from_static(&[0, 2, 0, 4]),

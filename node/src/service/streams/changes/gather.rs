@@ -1,8 +1,8 @@
 //! Fetches the changes of shards that this node cannot serve.
 //!
 //! The node queries the nodes of its region that hold those shards, over the connections of its peer links, and
-//! [joins](hansa_consistency::changes::join) their pages. It queries each node twice: first to learn whether the node
-//! has changes, and then to read up to timestamps that all the nodes have reached.
+//! [joins](hansa_consistency::changes::join) their pages. The shards that one node serves for a call are that node's *share*. Each node
+//! is queried twice: first to learn whether it has changes, and then to read up to timestamps that all the nodes have reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -34,8 +34,8 @@ use crate::mutant::core_rules;
 use crate::service::Edge;
 use crate::wire::ServedPage;
 
-/// How long a request waits for the nodes of a region to agree on which replicas serve. They learn of a new rebalancing stage within
-/// a few round trips of each other.
+/// How long a request waits during rebalancing for the nodes of a region to agree on whether the old or the new replicas serve a shard.
+/// The nodes learn of a new rebalancing stage within a few round trips of each other.
 const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 
 /// The pause between two attempts during that wait.
@@ -71,7 +71,7 @@ impl Neighbours {
     }
 }
 
-/// A failure, and the node that caused it.
+/// A failure, and the node that caused it, if a single node did.
 type NodeFailure = (Option<NodeId>, Failure);
 
 /// One call that reads from several nodes, with the shards that each node serves.
@@ -152,7 +152,8 @@ impl Edge {
                     failed.insert(node);
                     may_be_handover |= failure.has_reason(Reason::NotHere)
                         && (is_rebalancing || self.names().under_way().is_some());
-                    // Keep the error about the old cursor. Otherwise the error of a node that is down would hide it.
+                    // Once a node has reported that the cursor is too old, keep that error. Otherwise the later error of a node that is
+                    // down would hide it.
                     if !last.is_cursor_too_old() {
                         last = failure;
                     }
@@ -292,8 +293,8 @@ impl Gathering<'_> {
     /// Returns the first page of changes since the time `moment`. `now` is the current position of the stream.
     async fn page_since(&self, now: Cursor, moment: Hlc) -> Result<ServedPage, NodeFailure> {
         match self.page_after(now.clone().before(moment)).await {
-            // A time before the cluster was created is valid, but a cursor from that time is not. Reading from the start of the
-            // history succeeds only if no entries have been discarded.
+            // A start time before the cluster was created is valid, but a cursor from that time is rejected as too old. So retry from
+            // the start of the history, which succeeds only if no entries have been discarded.
             Err((_, failure)) if failure.is_cursor_too_old() => {
                 self.page_after(now.before(Hlc::ZERO)).await
             }
@@ -316,7 +317,8 @@ impl Gathering<'_> {
         }
     }
 
-    /// Determines the timestamps at which the next page ends. Waits until some node has a change.
+    /// Determines the timestamps at which the next page ends. If no node has a change, waits for one until the request's wait time is
+    /// over.
     async fn until(&self, cursor: &Cursor) -> Result<Context, NodeFailure> {
         let times = Cursor {
             place: None,

@@ -100,7 +100,7 @@ impl Edge {
                 .then(|| hansa_backup::log::page(names.cluster(), changes)),
             cursor: self.cursor_text(&asked, &page.cursor),
             more: page.more,
-            // Further entries may follow within the same millisecond.
+            // Further entries may follow within the same millisecond, so only the previous millisecond is complete.
             through_ms: through.ms().saturating_sub(1),
             waits_for: waits_for
                 .map(|it| names.node_name(*it).to_owned())

@@ -58,8 +58,8 @@ fn is_stalled(start: &Start, outcome: Result<&Page, &Failure>, now_ms: u64) -> b
                         .any(|it| failure.has_reason(it)),
                 }
         }
-        // A watch, which starts with the existing rows, restarts when a page reports lost writes. If its first page reports them,
-        // the watch never delivers anything.
+        // A watch in the SDK starts by listing the existing rows, and starts again whenever a page reports lost writes. If its first
+        // page reports them, the watch never delivers anything.
         Start::Rows => outcome.is_ok_and(|page| !page.lost.is_empty()),
         Start::Now | Start::Time(_) => false,
     }

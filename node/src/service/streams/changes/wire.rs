@@ -116,7 +116,7 @@ impl Edge {
         }
     }
 
-    /// Returns the rebalancing stage of a request's cursor, or 0 if the request has no valid cursor.
+    /// Returns the newest rebalancing stage that a request's cursor records, or 0 if the request has no valid cursor.
     pub(super) fn cursor_stage(&self, asked: &ReplyOptions, request: &v1::ChangesRequest) -> u64 {
         match self.start(asked.target, request.from.as_ref()) {
             Ok(Start::Cursor(cursor)) => cursor.times.stage(),
@@ -174,7 +174,8 @@ impl Edge {
         };
         let staleness = served.staleness.filter(|_| !page.more);
         page.seen.join(&asked.seen);
-        // Keep the caller's loss mark, because a change stream does not check the session against lost writes.
+        // Return the caller's loss mark unchanged, because a change stream does not check the session against lost writes. The mark is
+        // the part of a session token that records the newest data loss against which the session has been checked.
         page.seen.set_loss_mark(asked.seen.loss_mark());
         if !page.seen.is_empty() {
             page.seen

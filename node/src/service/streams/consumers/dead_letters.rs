@@ -56,8 +56,8 @@ impl Edge {
         Err(Failure::invalid(FIELD, why))
     }
 
-    /// Writes and deletes dead letters until the future is dropped. A change counts as done only when the strong write has
-    /// succeeded.
+    /// Writes and deletes dead letters until the future is dropped. A change counts as done only when the strong write of its dead
+    /// letter has succeeded.
     pub(super) async fn write_dead_letters(&self, held: HeldSlice<'_>) {
         loop {
             let letter_writes = held.until(|_, window| {
@@ -94,7 +94,7 @@ impl Edge {
         letter_write: &DeadLetterWrite,
     ) -> Result<(), Failure> {
         let (keyspace, key) = (held.spec.dead_letters.clone(), held.name.to_owned().into());
-        // The topology may have changed since the consumer was created.
+        // Check the dead-letter keyspace again, because the topology may have changed since the consumer was created.
         self.check_dead_letters(self.target(&held.spec.keyspace)?.id, &keyspace)?;
         let options = Some(v1::RequestOptions {
             level: v1::Level::Strong.into(),
@@ -181,7 +181,8 @@ fn trouble(failure: &Failure) -> String {
     )
 }
 
-/// The sort key of a dead letter. A change that fails a second time, for example after a failover, gets the same sort key.
+/// The sort key of a dead letter. A change that becomes a dead letter twice, for example after a failover, gets the same sort key both
+/// times.
 fn sort_key(slice: u32, letter: &v1::DeadLetter) -> Bytes {
     let change = letter.change.clone().unwrap_or_default();
     let name = v1::Change {
@@ -207,7 +208,8 @@ fn encode(letter: &v1::DeadLetter) -> Result<Bytes, String> {
     Ok(messages.write(MESSAGE, &cut)?.to_string().into())
 }
 
-/// Decodes the change in a dead letter. It is marked as not current, because later changes of its row may be done already.
+/// Decodes the change in a dead letter. The change is marked as not being the row's current version, because workers may already have
+/// processed later changes of that row.
 fn decode(content: Option<v1::scan_row::Content>) -> Option<v1::Change> {
     let Some(v1::scan_row::Content::Value(text)) = content else {
         return None;

@@ -1,5 +1,6 @@
-//! A node's membership in a consumer. While workers pull from the node, it renews its lease, reads the changes of its
-//! slices, and saves its progress.
+//! A node's membership in a consumer. While workers pull from the node, the node is a *member*: it renews its lease, reads the changes
+//! of its slices, and saves its progress. Each slice has a *window*, which holds the changes that are read but not yet done. `state.rs`
+//! describes the protocol.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -23,8 +24,8 @@ use crate::service::Edge;
 /// How many times a slice retries a read that fails with `NOT_HERE`. After that, this node leaves the consumer to other nodes.
 const NOT_HERE_RETRIES: u32 = 3;
 
-/// A consumer's keyspace and name. A pull is authorized for the keyspace that it names, so a pull that names another keyspace must
-/// not reach the consumer's member.
+/// A consumer's keyspace and name. The keyspace is part of the key because a pull is authorized only for the keyspace that it names. A
+/// pull that names another keyspace must therefore not reach the consumer's member.
 pub(super) type ConsumerKey = (String, String);
 
 /// The state that the calls and tasks of one member share. Each modification wakes them.
@@ -190,7 +191,8 @@ impl Edge {
         if spec.keyspace != *keyspace {
             return Err(Failure::unknown_consumer());
         }
-        // A node whose history is too short fails at once, so that it does not take a slice from a node that can serve it.
+        // Read once from each slice's saved position before taking any slice. A node whose change history is too short then fails at
+        // once, and does not take a slice from a node that can serve it.
         let first_pages = (0..).zip(&stored.slices).map(|(number, slice)| {
             let mut request = spec.changes(number, Some(&slice.progress.place));
             request.keys_only = true;
@@ -204,7 +206,7 @@ impl Edge {
             (failure, ..) = select_all(slices) => Err(failure),
         };
         member.send_modify(|it| it.lease_until = Duration::ZERO);
-        // If this fails, the lease expires.
+        // Save the progress and leave, unless no quorum is reachable. If that is skipped or fails, the lease simply expires.
         if !matches!(&outcome, Err(it) if it.has_reason(Reason::QuorumUnreachable)) {
             let _ = self.save(name, member, run, false).await;
         }
@@ -257,8 +259,9 @@ impl Edge {
             };
             let (mut stored, now, mut is_due) = (before.clone(), self.driver.now(), false);
             member.send_if_modified(|state| {
-                // Drop the windows of lost slices before the write, because the write may regain a slice even if its outcome is
-                // unknown. The old window would then overwrite the progress that other holders have saved.
+                // Drop the windows of slices that this node no longer holds. Do so before the write, because the write may take such a
+                // slice again even if its outcome is unknown. The old window would then overwrite the progress that other holders have
+                // saved.
                 let (held, count) = (before.held_by(&me), state.windows.len());
                 state
                     .windows

@@ -1,4 +1,5 @@
-//! Stores, restores and deletes the snapshots of parked changes.
+//! Stores, restores and deletes the snapshots of parked changes. A *snapshot* is a copy of one slice's parked changes, which is stored
+//! in *chunks*. Its *manifest* describes it, so that any node can find and delete it (`state/parked.rs`).
 //!
 //! A snapshot's chunks are [internal rows](Row::internal) of the consumer's own keyspace. They therefore stay in that keyspace's
 //! regions, also if the keyspace is moved or restricted later. The manifests are rows of [`KeyspaceId::SYSTEM`].
@@ -67,7 +68,7 @@ impl Edge {
         Ok(())
     }
 
-    /// Writes the changes as a `PullReply`, whose session token covers them.
+    /// Writes a snapshot of the changes. It is encoded as a `PullReply`, with a session token that covers the changes.
     async fn write_snapshot(
         &self,
         held: HeldSlice<'_>,
@@ -186,7 +187,8 @@ impl Edge {
             return Ok(());
         }
         let consumers = self.all_consumers(self.soon()).await?;
-        // An unavailable keyspace is tried once, and does not prevent deletions in other keyspaces.
+        // After a failure, skip the other snapshots of that keyspace, so that an unavailable keyspace does not hold up deletions in
+        // other keyspaces.
         let (mut failed, mut outcome) = (BTreeSet::new(), Ok(()));
         for (_, text) in rows {
             let manifest: Manifest =
@@ -215,7 +217,8 @@ impl Edge {
         let is_purged = keyspace.is_some_and(|it| it.regions.is_empty());
         // A node must not send requests for a restricted keyspace from outside that keyspace's regions.
         let is_in_region = keyspace.is_some_and(|it| it.regions.contains(&self.region()));
-        // The writer of an old snapshot has stopped, so no chunk can arrive after the deletion.
+        // A writer stops after `PARKED_WRITTEN_WITHIN`. A snapshot that is twice that old can be deleted, because no chunk can arrive
+        // after the deletion.
         let now_ms = self.driver.now().wall_ms;
         let age = Duration::from_millis(now_ms.saturating_sub(manifest.written_ms));
         let is_old = age > 2 * PARKED_WRITTEN_WITHIN;

@@ -1,4 +1,7 @@
 //! `Kv.Pull`, which delivers changes to a worker, and `Kv.Ack`, with which the worker reports their outcomes.
+//!
+//! The node's state for one consumer is a *member* (`member.rs`). It has a *window* of unfinished changes for each slice that the node
+//! holds. *Releasing* a delivery makes its change due again without counting an attempt.
 
 use std::time::Duration;
 
@@ -35,7 +38,8 @@ impl<'a> Pulling<'a> {
         member.send_modify(|state| {
             state.pulls += 1;
             if id != 0 {
-                // A client repeats an ID only if it did not receive the earlier reply.
+                // A client repeats an ID only if it did not receive the earlier reply, so cancel the earlier attempt and release its
+                // deliveries.
                 state.cancel(id);
                 state.waiting.insert(id, attempt);
             }
@@ -72,7 +76,7 @@ pub(crate) struct Unsent {
 }
 
 impl Unsent {
-    /// Disarms the guard, so that the deliveries are not released and count as tries.
+    /// Disarms the guard, so that the deliveries are not released and count as attempts.
     pub(crate) fn keep(mut self) {
         self.member = None;
     }
@@ -131,7 +135,7 @@ impl Edge {
         }
     }
 
-    /// Guards the deliveries of a pull, in case the call is dropped or fails before its reply is sent.
+    /// Returns a guard that releases the deliveries of a pull if the call is dropped or fails before its reply is sent.
     pub(in crate::service) fn unsent(
         &self,
         request: &v1::PullRequest,
@@ -176,7 +180,7 @@ impl Edge {
         })
     }
 
-    /// Returns `None` if the member has ended and the caller must start a new one.
+    /// Waits for deliveries from this node's member. Returns `None` if the member has ended and the caller must start a new one.
     async fn pull_from(
         &self,
         pulling: &Pulling<'_>,
@@ -210,7 +214,8 @@ impl Edge {
                 if let Some(ended) = state.ended.clone().filter(|_| deliveries.is_empty()) {
                     return ended.map(|()| None);
                 }
-                // Even a pull without a wait time waits for the consumer to be read, so that it can report an unknown consumer.
+                // Even a pull without a wait time waits until the member has read the consumer's definition, so that it can report an
+                // unknown consumer.
                 let (spec, turns) = (state.spec.as_ref(), state.windows.values());
                 let until = spec.map_or(wanted.deadline, |_| wanted.waits_until);
                 if !deliveries.is_empty() || now >= until {

@@ -37,10 +37,10 @@ impl Parked {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) consumer: String,
-    /// The consumer's [`Stored::run`].
+    /// The consumer's [`Stored::run`] when the snapshot was written. It changes when the consumer is rewound.
     pub(crate) run: u64,
     pub(crate) slice: u32,
-    /// The node that wrote the snapshot, and the Unix time in milliseconds at which it started.
+    /// The node that wrote the snapshot, and the Unix time in milliseconds at which it started writing.
     pub(crate) node: String,
     pub(crate) written_ms: u64,
     /// The snapshot's number among those of its slice.
@@ -60,7 +60,8 @@ pub(crate) enum Usage {
 }
 
 impl Manifest {
-    /// Classifies the snapshot. Delete it only if `consumer` comes from a strong read that started after the manifest was read.
+    /// Classifies the snapshot. The caller may delete the snapshot based on the result only if `consumer` comes from a strong read that
+    /// started after the manifest was read.
     pub(crate) fn usage(&self, consumer: Option<&Stored>) -> Usage {
         let same_run = consumer.filter(|it| it.run == self.run);
         let Some(slice) = same_run.and_then(|it| it.slices.get(self.slice as usize)) else {

@@ -1,4 +1,5 @@
-//! The contents of a consumer's register, stored as JSON, and the updates that members make to it.
+//! The contents of a consumer's register, stored as JSON, and the updates that members make to it. A *member* is a node from which
+//! workers pull changes. It holds some of the consumer's slices under a lease.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +33,8 @@ pub(crate) struct Spec {
     pub(crate) dead_letters: String,
 }
 
-/// The position at which a slice resumes. Its meaning must not depend on when it is read, so a start with the existing rows is also
-/// stored as a cursor.
+/// The position at which a slice resumes. It must mean the same whenever it is read, so "now" and "the existing rows" are both
+/// converted to cursors before they are stored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ResumePoint {
@@ -57,7 +58,7 @@ pub(crate) struct Progress {
     pub(crate) retried: u64,
     /// The error that prevents access to the slice's dead letters or parked changes, or an empty string.
     pub(crate) trouble: String,
-    /// The changes that must be delivered before those after `place`.
+    /// The snapshot of parked changes, which must be delivered before the changes after `place`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parked: Option<Parked>,
     /// The number of the last snapshot that the slice's holder wrote or tried to write.
@@ -80,7 +81,8 @@ pub(crate) struct Slice {
 pub(crate) struct Stored {
     format: u32,
     pub(crate) spec: Spec,
-    /// A random number, chosen when the consumer is created or rewound. Progress that a member made in another run is discarded.
+    /// Identifies the current *run*: a random number, chosen when the consumer is created or rewound. Progress that a member made in
+    /// another run is discarded.
     pub(crate) run: u64,
     /// The number of requests to retry the dead letters.
     pub(crate) retries: u64,
@@ -155,7 +157,7 @@ impl Stored {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// Moves all slices to this position. Their holders keep them, so that two nodes do not deliver from one slice concurrently.
+    /// Moves all slices to this position. Each slice keeps its holder, so that two nodes do not deliver from one slice concurrently.
     pub(crate) fn rewind(&mut self, place: &ResumePoint, run: u64, now_ms: u64) {
         self.run = run;
         for Slice { progress, .. } in &mut self.slices {

@@ -1,4 +1,5 @@
-//! The window of one slice: the changes that a member has read and that are not yet done.
+//! The window of one slice: the changes that a consumer's member (the node that holds the slice) has read and that are not yet done.
+//! Such changes are *open*.
 //!
 //! The delivery of a partition key always starts with its oldest change. A key's changes therefore stay in order across
 //! failures, and a failing key does not block other keys. All times are on the monotonic clock.
@@ -33,7 +34,8 @@ type Position = (Arc<ResumePoint>, u64);
 /// Identifies one delivery of one change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Handle {
-    /// A random number for each window, so that a node that takes a slice again does not accept earlier handles.
+    /// The ID of the window that made the delivery. It is random, so that a node that takes a slice again does not accept earlier
+    /// handles.
     pub(crate) window: u64,
     number: u64,
     delivery: u32,
@@ -121,11 +123,12 @@ pub(crate) struct Window {
     turns: BTreeMap<u64, DeliveryState>,
     /// The progress that the slice would have if all changes read so far were done.
     pub(crate) read: Progress,
-    /// Set if the slice is to be released. The window then delivers no more changes.
+    /// Set if the member holds more than its share of the slices and must give up this one. The window then delivers no more changes.
     pub(crate) is_surplus: bool,
     /// Whether the window contains the changes that an earlier holder of the slice parked.
     is_restored: bool,
-    /// The position at which the snapshot of parked changes became outdated. No later position may be saved with that snapshot.
+    /// The slice's position when a parked change was finished, which made the snapshot of parked changes outdated. No later position
+    /// may be saved with that snapshot (`window/parking.rs`).
     stopped_at: Option<Position>,
     /// The reason why changes cannot be parked or restored, or an empty string.
     pub(crate) parking_trouble: String,
@@ -162,7 +165,7 @@ impl Window {
         let before = std::mem::replace(&mut self.read.place, ResumePoint::Cursor(page.cursor));
         let before = Arc::new(before);
         for change in page.changes {
-            // Ignore the timestamp of an existing row, which may have been written long ago.
+            // A change from the listing of existing rows does not advance `done_ms`, because the row may have been written long ago.
             if change.kind() != v1::ChangeKind::Row {
                 self.read.done_ms = Hlc(change.hlc).ms();
             }

@@ -1,11 +1,12 @@
-//! Pulls that contain several changes of one key.
+//! Tests of pulls that contain several changes of one key. The oldest of them is the *head*, and the later ones are its *followers*.
 
 use super::*;
 
 /// Delivers every due change with up to `most` followers. Returns the handles and the numbers of the changes.
 fn pull_with_followers(window: &mut Window, now: Duration, most: usize) -> Vec<(Handle, u64)> {
     let mut pulled = pull(window, now);
-    // A window numbers its changes from 1, and these tests start each window at change 0.
+    // `pull` returns each change's position in the stream, which starts at 0 in these tests. The window numbers its changes from 1, so
+    // add 1.
     let heads: Vec<u64> = pulled.iter().map(|it| it.1 + 1).collect();
     for head in heads {
         let followers: Vec<u64> = window.followers(head).take(most).map(|it| it.0).collect();

@@ -1,4 +1,4 @@
-//! Parked changes and released deliveries.
+//! Tests of parked changes, and of released deliveries, which are undone because they reached no worker.
 
 use super::*;
 

@@ -47,7 +47,8 @@ impl Window {
         let oldest_ms = self.read.parked.as_ref().map_or(0, |it| it.oldest_ms);
         for change in changes {
             let written_ms = match change.kind() {
-                // An existing row may have been written long before the consumer started.
+                // A change from the listing of existing rows may have been written long before the consumer started, so use the
+                // snapshot's time instead of the row's timestamp.
                 v1::ChangeKind::Row => oldest_ms,
                 _ => Hlc(change.hlc).ms(),
             };

@@ -6,8 +6,9 @@ use super::{ChangeOrigin, DeliveryState, Follower, Handle, Window};
 use crate::limits::CONSUMER_PAUSES;
 
 impl Window {
-    /// Applies an acknowledgement: a success, or a failure with an optional pause. Returns `false` if the change has been delivered
-    /// again since, because its key must not advance during that delivery. A repeated acknowledgement has no effect.
+    /// Applies a worker's acknowledgement: a success, or a failure with an optional pause before the retry. Returns `false`, and
+    /// ignores the acknowledgement, if the change has been delivered again since. The next change of the key must wait for that newer
+    /// delivery. A repeated acknowledgement has no effect.
     pub(crate) fn answer(
         &mut self,
         handle: Handle,
@@ -25,7 +26,8 @@ impl Window {
         let failed = failed.map(|(pause, why)| (now + pause.unwrap_or(doubled).min(longest), why));
         match (&open.follower, failed) {
             (None, _) => {}
-            // A recalled change is redelivered. The worker expects that after a failure, so report only a success as lost.
+            // The change was recalled because an earlier change of its key failed or was released, so it will be redelivered. The
+            // worker expects that after reporting a failure, so return `false` only for a success.
             (Some(Follower::Recalled), _) => return failed.is_some(),
             (Some(Follower::Out(_)), None) => {
                 open.follower = Some(Follower::Done);
