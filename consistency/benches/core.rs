@@ -173,7 +173,7 @@ impl Cluster {
         self.now.wall_ms = WALL_MS + self.now.monotonic.as_millis() as u64;
     }
 
-    /// Runs one step of a node, and queues the messages that it sends.
+    /// Passes one event to a node, applies the node's writes to its store, and queues the messages that it sends.
     fn feed(&mut self, node: NodeId, event: Event) {
         let machine = &mut self.machines[usize::from(node.0)];
         let mut effects = std::mem::take(&mut self.effects);
@@ -393,7 +393,8 @@ fn stored(criterion: &mut Criterion) {
     });
 }
 
-/// Measures updating a sketch, for comparison with the step of an eventual put.
+/// Measures the update of a *sketch*, the summary of rows that repair compares between replicas. Every write updates the sketch, so
+/// compare this figure with that of an eventual put.
 fn sketch(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("sketch");
     let secret = Secret::new([7; 16]);

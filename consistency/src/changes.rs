@@ -9,9 +9,9 @@
 //! - A *cursor* has one timestamp per region. The reader has received the region's entries up to that timestamp.
 //! - A region's [*resolved timestamp*](Resolved) is the time up to which this node has applied all of the region's
 //!   writes to the keyspace. Every entry that arrives later has a higher timestamp.
-//! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is
-//!   *current* if the row still has that version. For a counter or another merging type, a log entry means nothing to a
-//!   client, so the change contains the row's present value.
+//! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is *current* if the row
+//!   still has that version. For a counter or another merging type, a log entry holds only a delta that a client cannot interpret, so
+//!   the change contains the row's present value.
 //!
 //! # Example
 //!
@@ -40,7 +40,7 @@
 //! | `rows.rs` | Streams that start with the existing rows |
 //! | `gather.rs` | Combining the pages of several nodes |
 //! | `tail.rs` | Reading once for all readers at a node |
-//! | `replay.rs` | Unprocessed log entries for continuous backups, and their replay |
+//! | `replay.rs` | Raw log entries for continuous backups, and their replay |
 
 mod chosen;
 mod cursor;
@@ -115,7 +115,7 @@ pub struct RowChange {
 }
 
 impl RowChange {
-    /// The version that a read of a register returned, or `None` if the register was never written.
+    /// Converts the answer to a read of a register into a change. Returns `None` if the register was never written.
     #[doc(hidden)]
     pub fn from_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
         let Answer::Read {
@@ -182,7 +182,7 @@ pub struct Page {
     /// Time ranges in which regions lost writes. The reader may already have received some of those writes. For a force-removed node,
     /// the start of the range is unknown.
     pub lost: Vec<(RegionId, Gap)>,
-    /// The session context of a reader that has received this page.
+    /// The timestamps that a reader's session token must cover after the reader has received this page.
     pub seen: Context,
 }
 
@@ -252,14 +252,15 @@ struct ChangeReader<'a> {
     ended_by: Hlc,
     /// The number of bytes that may still be read or reported.
     budget: usize,
-    /// Whether changes are reported as they were logged.
+    /// Whether this is a `read_log` call, which reports the raw deltas of log entries.
     is_log: bool,
 }
 
 /// Returns about `budget` bytes of the changes since a cursor. If `ends` is given, the page also reports expiries.
 ///
-/// `store` must contain everything that was written when `resolved` was computed. A cursor that is not
-/// [covered](Cursor::is_covered) moves back, so at level stable the caller must wait until it is covered.
+/// `store` must contain everything that was written when `resolved` was computed. A cursor that is ahead of this node moves back, and
+/// changes may then repeat. Level `stable` forbids that, so at that level the caller must first wait until the cursor is
+/// [covered](Cursor::is_covered).
 ///
 /// # Errors
 /// [`ChangesError`] if the page could miss a change.
@@ -274,7 +275,7 @@ pub fn read(
 }
 
 /// Like [`read`], but reports every change of every entry as it was logged. The value of each change in the page is an encoded
-/// [`LoggedChange`]. The cursor must not be reading rows.
+/// [`LoggedChange`]. The cursor must not be in the middle of a scan of existing rows.
 ///
 /// # Errors
 /// The same as for [`read`].
@@ -340,7 +341,8 @@ impl ChangeReader<'_> {
             .next_clock()
             .filter(|it| cut.is_none_or(|cut| *it <= cut))
         {
-            // A cursor cannot point between two entries with the same timestamp.
+            // End a full page only where the timestamp changes, because a cursor cannot point between two entries with the same
+            // timestamp.
             if self.budget == 0 && last.is_some_and(|it| it < hlc) {
                 return Ok(last);
             }
@@ -368,7 +370,7 @@ impl ChangeReader<'_> {
         Ok(None)
     }
 
-    /// Whether the reader already has this row, and therefore needs all of its changes.
+    /// Whether the reader needs all changes of this row. That is true unless the scan of existing rows has yet to reach the row.
     fn has_row(&self, row: &Row) -> bool {
         let hidden = self.resolved.rules.broken(Mutant::RowsHideChanges);
         let place = self.from.place.as_ref();
@@ -396,18 +398,20 @@ impl ChangeReader<'_> {
                 None => (reported.kind, reported.found) = (Kind::Delete, Found::Nothing),
             }
         }
-        // A row that is missing was deleted or has expired, and its tombstone was collected.
+        // If the row has no record, its tombstone was collected. A deletion or an expiry then still describes the row's current state,
+        // but a put does not.
         let rules = self.resolved.rules;
         let is_removal = reported.kind != Kind::Put || rules.broken(Mutant::CollectedPutIsCurrent);
         let is_collected = record.is_none() && !rules.broken(Mutant::CollectedDeleteNotCurrent);
         reported.current = shown.is_some() || (is_collected && is_removal);
-        // The scan of existing rows will report this row's value later, but it never reports deletions. So send a deletion now: a
-        // reader that has used the same cursor twice may already have rows beyond the cursor's position.
+        // Skip a row that the scan of existing rows has not reached, because the scan will report its value. A current deletion is the
+        // exception: the scan never reports deletions, and a reader that has used the same cursor twice may already have the row.
         if !self.has_row(row) && (reported.kind == Kind::Put || !reported.current) {
             return Ok(());
         }
-        // A version appears in a second log entry only after a strong operation on its row. The row's record shows whether there was
-        // such an operation, unless the row was garbage-collected after this version was written.
+        // Decide whether `repeats.rs` must search for this version in earlier entries. A version appears in a second log entry only
+        // after a strong operation on its row. The row's record shows whether there was such an operation, unless the row was
+        // garbage-collected after this version was written. In that case, assume that there was one.
         let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
             && !rules.broken(Mutant::RewrittenRowRepeats);
         let is_strong = change.chosen > Ballot::ZERO
@@ -427,8 +431,8 @@ impl ChangeReader<'_> {
             .transpose()
     }
 
-    /// Builds the change that reports `state` as of `moment`, and marks it as current. A register takes the time and region of the
-    /// write from its stamp. Other types take them from `hlc` and `region`.
+    /// Builds the change that reports `state` as of `moment`, and marks it as current. A register's version (its *stamp*) gives the
+    /// time and region of the write. For other types, `hlc` and `region` give them.
     fn version(
         &self,
         row: &Row,

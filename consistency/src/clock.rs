@@ -87,7 +87,8 @@ pub struct Clock {
     reserved: Hlc,
     /// An upper bound for the present time. Remote values are checked against it.
     present: Now,
-    /// Whether to ignore the wall clock for now. A wrong wall clock would push this clock ahead, and this clock never moves back.
+    /// Whether to ignore the wall clock until it is known to be right. A wrong wall clock would push this clock ahead permanently,
+    /// because this clock never moves back.
     waits: bool,
 }
 
@@ -141,8 +142,8 @@ impl Clock {
         self.last.min(self.reserved)
     }
 
-    /// Sets the present time against which remote values are checked, and whether to ignore the wall time of steps for
-    /// now.
+    /// Sets the present time against which remote values are checked, and whether `tick` and `read` ignore the wall time that they are
+    /// given.
     pub fn set_bounds(&mut self, present: Now, waits: bool) {
         (self.present, self.waits) = (present, waits);
     }
@@ -182,7 +183,8 @@ impl Clock {
         check_ahead(now, remote).map(|()| self.raise(remote))
     }
 
-    /// Advances the clock without checking how far ahead the value is. Outside this file, only mutants call it.
+    /// Advances the clock without checking how far ahead the value is. Outside this file, only mutants (deliberate bugs for testing)
+    /// call it.
     pub(crate) fn raise(&mut self, remote: Hlc) {
         self.last = self.last.max(remote);
     }
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn reservation_is_urgent_only_after_issuing_a_value_beyond_the_bound() {
+    fn output_waits_for_a_new_bound_only_if_an_issued_value_reached_the_old_bound() {
         let mut clock = Clock::resume(Hlc::ZERO);
         clock.tick(at(1000));
         assert!(matches!(clock.reserve(), Some((_, true))));

@@ -82,7 +82,7 @@ const ENCODED_TYPICALLY: usize = 512;
 /// A decoder reserves memory for at most this many items of a list before it has read them.
 const LIST_ITEMS_RESERVED_MAX: usize = 16;
 
-/// Copies bytes that will be cloned.
+/// Copies a slice into a `Bytes` that is expected to be cloned.
 ///
 /// `Bytes::copy_from_slice` allocates the reference count separately, at the first clone. For short strings, this function puts
 /// the count and the bytes into one allocation. The padding is about as large as the separate count would be.
@@ -548,8 +548,8 @@ impl Encode for Row {
         out.bytes(self.as_bytes());
     }
     fn decode(input: &mut Decoder) -> Decoded<Row> {
-        // Copy the key. Row keys stay in tables that limit their number of entries, but not their bytes. A slice would keep its whole
-        // input alive, and even a short input can be part of a large receive buffer or storage block.
+        // Copy the key. Row keys stay in in-memory tables that limit their number of entries, but not their bytes. A slice would keep
+        // its whole input alive, and even a short input can be part of a large receive buffer or storage block.
         let name = input.copied_bytes("row")?;
         Row::from_bytes(name).ok_or(DecodeError::Malformed { what: "row" })
     }

@@ -78,7 +78,7 @@ pub const FORMAT_3: u8 = 3;
 /// The stored format that version 0.3.0 introduces.
 pub const FORMAT_4: u8 = 4;
 
-/// The ID under which a store votes. A store that may have lost a vote takes a new ID.
+/// The ID under which a node's store votes on configurations. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 
 /// One version of the configuration.
@@ -124,8 +124,9 @@ impl Configuration {
         !self.description.is_empty()
     }
 
-    /// The topology that a node uses to open a store that may not contain this version yet. It includes the shards in
-    /// which the node may have voted, because a store without shards would skip the check for data loss.
+    /// The topology with which a node opens a store that may not contain this version yet. During a move, this is the old topology if
+    /// the node was part of it, because the node may have voted in those shards. With the new topology, a leaving node would have no
+    /// shards, and would skip the startup check for data loss.
     pub fn opening_topology(&self, node: NodeId) -> &Arc<Topology> {
         let from = self.moves.under_way.as_ref().map(|it| &it.from);
         from.filter(|it| it.has(node)).unwrap_or(&self.topology)
@@ -208,7 +209,7 @@ pub enum Chain {
 }
 
 impl Chain {
-    /// Whether the message is a vote, which binds its sender even after a crash.
+    /// Whether the message is a promise or an acceptance, which its sender must honor even after a crash.
     pub fn is_vote(&self) -> bool {
         matches!(self, Chain::Promised { .. } | Chain::Accepted { .. })
     }

@@ -1,4 +1,7 @@
-//! The rare code paths that a step reports.
+//! The rare code paths that a replica reports while it handles an event.
+//!
+//! In these descriptions, a *batch* is the strong operations on one row that a node proposes together. That node is the batch's
+//! *coordinator*. `docs/internals/glossary.md` defines the other protocol terms.
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released path")]
@@ -11,29 +14,30 @@ pub enum Note {
     ReadHelped,
     /// A proposal merged eventual writes into a strong value.
     Absorbed,
-    /// A batch was chosen in one round trip, because a delegate executed it.
+    /// A batch was chosen in one round trip, because a *delegate* executed it: a replica in another region that acts for the
+    /// coordinator.
     Delegated,
     /// A batch was proposed under a ballot that the previous batch had reserved.
     BallotKept,
-    /// A replica did not respond to delegations in time, and temporarily receives no more.
+    /// A replica did not respond in time to the batches delegated to it, so this node temporarily delegates to other replicas.
     DelegateShunned,
-    /// A ballot that carried another coordinator's batch was chosen.
+    /// This node proposed another coordinator's batch together with its own, and the proposal was chosen.
     Combined,
     /// A proposal was rejected because of a higher ballot.
     Nacked,
     /// A retried request received the recorded outcome of its request ID.
     RequestRecalled,
-    /// A session request was forwarded.
+    /// A session request was forwarded to another region, because this replica lacked writes that the session had seen.
     SessionForwarded,
-    /// A session request waited for entries.
+    /// A session request waited for log entries that the session had seen and that this replica lacked.
     SessionWaited,
-    /// A vote from another shard epoch was rejected.
+    /// A vote from another *shard epoch* was rejected. A shard's epoch changes when one of its replicas recovers lost votes.
     EpochRefused,
     /// A peer's timestamp was rejected.
     ClockRefused,
-    /// Entries were pulled after a gap or an exchange.
+    /// This node requested missing log entries from a peer.
     Pulled,
-    /// Version vectors were exchanged.
+    /// Two replicas compared their log positions (version vectors) to find missing entries.
     Exchanged,
     /// A node started to recover an accepted value that its proposer had not completed.
     Settled,
@@ -57,7 +61,7 @@ pub enum Note {
     OperationsShared,
     /// This node pushed its entries again to a replica in its region that had not acknowledged them.
     PushedAgain,
-    /// This node started writing under a new origin.
+    /// This node started new logs under a new *origin*, the ID that identifies the writer of a log.
     OriginRenewed,
     /// A shard transfer started, because the logs no longer contain the missing entries.
     SnapshotBegun,
@@ -71,11 +75,11 @@ pub enum Note {
     QuorumLost,
     /// A client was informed that writes its session had seen may be lost.
     SessionLost,
-    /// The outcome of a request was unknown, because it was no longer recorded.
+    /// The outcome of a request was unknown, because its record had already been discarded.
     OutcomeUnknown,
-    /// The logs of a replica in this region were closed.
+    /// The logs of a replica were closed: a majority of the replicas in its region decided where those logs end.
     ReplicaClosed,
-    /// This node started a new term after its logs had been closed.
+    /// This node started a new *term*, a period in which it may append to its logs, after those logs had been closed.
     TermBegun,
     /// A row was repaired from a peer. It was damaged, or it differed although no log entry was missing.
     RowMended,

@@ -76,7 +76,7 @@ impl Encode for Evictions {
     }
 }
 
-/// A report that a node's store was created after an eviction of its region.
+/// A report, sent in heartbeats, that a node's store was created after an eviction of its region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewed {
     /// The node.

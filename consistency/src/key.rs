@@ -148,12 +148,12 @@ impl Row {
         Ok(Row(out.freeze()))
     }
 
-    /// Builds the key of an *internal row*: a register in which Hansa stores its own copy of a keyspace's data. `name` must not be
-    /// empty.
+    /// Builds the key of an *internal row*: a register in which Hansa stores its own copy of a keyspace's data, such as a consumer's
+    /// parked change. `name` must not be empty.
     ///
-    /// An internal row is replicated, moved, restricted and purged with its shard. It is a register in a keyspace of any type, and the
-    /// keyspace's time to live does not apply to it. Scans, change streams and backups omit it. Only nodes that read format 3 can
-    /// decode the name.
+    /// An internal row is replicated, rebalanced and purged with its shard, and has the same residency restriction. It is a register
+    /// regardless of the keyspace's type, and the keyspace's time to live does not apply to it. Scans, change streams and backups omit
+    /// it. Only nodes that read stored format 3 can decode its key.
     pub fn internal(shard: ShardId, name: &[u8]) -> Row {
         let mut out = BytesMut::from(&shard.prefix()[..]);
         escape(&mut out, b"");
@@ -230,7 +230,7 @@ impl Row {
 
 impl std::fmt::Debug for Row {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Keys are private: a log line may name the row only by its hash.
+        // Keys may contain personal data, so logs identify a row only by its shard and a hash.
         let shard = self.shard();
         let hash = xxhash_rust::xxh3::xxh3_64(&self.0) as u32;
         write!(f, "{}/{}#{hash:08x}", shard.keyspace.0, shard.index)

@@ -1,4 +1,4 @@
-//! Storage keys of everything but rows: part of the stored format.
+//! The storage keys of all records other than rows. They are part of the stored format. Each line below starts with a column family:
 //!
 //! ```text
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
@@ -13,6 +13,10 @@
 //! ```
 //!
 //! Numbers are big-endian, so that byte order is numeric order.
+//!
+//! An *origin* is the single writer of a log: a node and its *incarnation*, a random number that changes if the node may have lost
+//! data. A *slot* is a replica's Paxos state for one row. A *seal* is a region's decision about where one writer's logs end. In stored
+//! format 1, a *roster* records those decisions for all replicas in a region. `docs/internals/glossary.md` defines the other terms.
 
 use std::ops::RangeInclusive;
 
@@ -23,7 +27,7 @@ use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::quorum::ReplicaSet;
 use crate::version::{Origin, Seq};
 
-/// The key of the clock's reserved upper bound.
+/// The key of the upper bound on the timestamps that this node has issued. The clock resumes there after a restart.
 pub const CLOCK: &[u8] = b"clock";
 /// The key of the *agreed time*: the latest time that the clocks of a majority of regions have shown. It is written together with
 /// [`CLOCK`].
@@ -40,11 +44,12 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// The key prefix of the positions at which each shard's change history starts.
 pub const HISTORY: &[u8] = b"history/";
-/// The key of the history horizons. A store that started empty has no change history before these times. Requires stored format 3.
+/// The key of the *horizons*: the times before which a store that started empty has no change history. Requires stored format 3.
 pub(crate) const HORIZON: &[u8] = b"horizon";
 /// The key prefix of the shards that this node could not recover after a data loss. Requires stored format 3.
 pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
-/// The key of the store sequence.
+/// The key of the *store sequence*, a counter that increases as the node writes. Peers remember it, so that they can detect a disk that
+/// was emptied or rolled back.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The key of the verified prefix: the store sequence up to which peers have confirmed that the store has lost nothing.
 pub const SURE: &[u8] = b"sure";
@@ -58,15 +63,16 @@ pub const READMITTED: &[u8] = b"readmitted";
 pub const ORIGINS: &[u8] = b"origins";
 /// The key of the closed timestamps: the times up to which each peer's writes are applied.
 pub const SAFE: &[u8] = b"safe";
-/// The key of the closed timestamps for which other replicas in the writers' regions have vouched.
+/// The key of the closed timestamps of unresponsive writers. Other replicas in such a writer's region *vouch* for it: they state that
+/// it has written nothing beyond its seal.
 pub const VOUCHED: &[u8] = b"vouched";
-/// The key prefix of the start numbers and store sequences seen from each peer.
+/// The key prefix of the start numbers and store sequences seen from each peer. A *start number* increases with each restart.
 pub const SEEN: &[u8] = b"seen/";
-/// The key prefix of shard epochs.
+/// The key prefix of shard epochs. A shard's *epoch* changes when one of its replicas recovers lost votes.
 pub const EPOCH: &[u8] = b"epoch/";
-/// The key prefix of the progress of each shard's row copy.
+/// The key prefix of the records that track how far each shard's rows have been copied from another replica.
 pub const SNAPSHOT: &[u8] = b"snapshot/";
-/// The key prefix of the watermarks that replace each shard's garbage-collected rows.
+/// The key prefix of each shard's *watermarks*: upper bounds on the ballots and timestamps of its garbage-collected rows.
 pub const FORGOTTEN: &[u8] = b"forgotten/";
 /// The key that exists if this store replaced an intact store after an eviction. Such a store has no rows at first, but still knows
 /// where its region decided that logs end.
@@ -120,12 +126,12 @@ pub fn seals_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(SEALS)?)
 }
 
-/// The key of the progress of a shard's row copy.
+/// The key of the record that tracks how far a shard's rows have been copied from another replica.
 pub fn snapshot(shard: ShardId) -> Bytes {
     named(&[SNAPSHOT, &shard.prefix()])
 }
 
-/// The key of the watermarks that replace a shard's garbage-collected rows.
+/// The key of a shard's watermarks. See `FORGOTTEN`.
 pub fn forgotten(shard: ShardId) -> Bytes {
     named(&[FORGOTTEN, &shard.prefix()])
 }
@@ -155,7 +161,7 @@ pub fn roster_of(of: &ReplicaSet) -> Bytes {
     named(&[ROSTER, &set(&of.nodes, of.generation)])
 }
 
-/// Like [`roster_of`], for a replica set of generation 0.
+/// Like [`roster_of`], for a replica set of generation 0, which is a set that rebalancing has not replaced.
 pub fn roster(nodes: &[NodeId]) -> Bytes {
     named(&[ROSTER, &set(nodes, 0)])
 }

@@ -1,6 +1,18 @@
 //! The size limits, intervals and timeouts of the core, each with its unit and its reason.
 //!
 //! `limits/batches.rs` and `limits/caps.rs` have the sizes that tests can lower.
+//!
+//! # Terms
+//!
+//! - A *step* is the handling of one event by a replica. The *driver* runs the steps one at a time, so a long step delays requests.
+//! - A *batch* is the strong operations on one row that a node proposes together. That node is the batch's *coordinator*.
+//! - A *slot* is an acceptor's Paxos state for one row. A *vote* is a promise or an acceptance in a slot.
+//! - A writer *pushes* its new log entries to the other replicas. A replica *pulls* the entries that it has missed. It finds them in an
+//!   *exchange*, in which two replicas compare their log positions (version vectors).
+//! - A *seal* is a region's decision about where one writer's logs end. In stored format 1, a *roster* records those decisions.
+//! - A *sketch* is a summary of a replica's rows, made of *symbols*. Repair compares sketches to find the rows that differ.
+//!
+//! `docs/internals/glossary.md` defines the other terms.
 
 pub(crate) mod batches;
 pub(crate) mod caps;
@@ -58,12 +70,12 @@ pub const CLOCK_SLOWED: i64 = 10;
 /// heartbeat, in case the first is lost.
 pub const CLOCKS_HEARD_MS: u64 = HEARTBEAT_IDLE_MS + 500;
 
-/// Writes skip the startup wait if the wall clock is within this many milliseconds of the store's reserved bound. If
-/// the clock is wrong, peers then reject this node's writes for at most this long.
+/// Writes skip the wait of `CLOCKS_HEARD_MS` if the wall clock is within this many milliseconds of the clock value that was stored
+/// before the restart. If the clock is wrong, peers then reject this node's writes for at most this long.
 pub const CLOCK_TRUSTED_MS: u64 = 10_000;
 
-/// Writes wait if the clock is ahead by at most this many milliseconds, and are rejected if it is further ahead. Each
-/// quick restart advances the clock by [`CLOCK_RESERVE_MS`].
+/// If this node's clock is so far ahead that peers would reject its timestamps, writes wait for up to this many milliseconds. They are
+/// rejected if the wait would be longer. Each quick restart advances the clock by [`CLOCK_RESERVE_MS`].
 pub const CLOCK_WAITED_MS: u64 = 2000;
 
 /// How far the durably reserved bound is ahead of the newest issued timestamp, in milliseconds.
@@ -98,16 +110,17 @@ pub(crate) const FOREIGN_REQUEST_IDS_MAX: usize = 65_536;
 /// The number of sessions whose latest request ID a strong row records.
 pub const DEDUP_SESSIONS_MAX: usize = 1024;
 
-/// Tombstone collection does not remove a row whose strong version is above this limit. New rows of a shard start above the versions of
-/// its removed rows, so the limit leaves each new row more than a billion strong writes.
+/// Tombstone collection does not remove a row whose *strong version*, its count of strong writes, is above this limit. New rows of a
+/// shard start above the versions of its removed rows, so the limit leaves each new row more than a billion strong writes.
 pub(crate) const COLLECTED_VERSION_MAX: u32 = 3 << 30;
 
-/// The average number of request IDs in a full stored page. A table up to this size is stored and sent as part of its value, because a
-/// separate record or a difference would save little.
+/// A strong row has a *table* of request IDs to detect retries, and a large table is stored in pages. This is the average number of IDs
+/// in a full page. A table up to this size is stored and sent with the row's value, because storing it separately or sending only its
+/// changes would save little.
 pub(crate) const REQUEST_IDS_PER_PAGE: usize = 8;
 
-/// The size of one generation of a request ID cache, in encoded bytes. It holds 64 full tables. A cache has two generations. The
-/// acceptor has one cache, and all outgoing links share the memory of a second cache.
+/// The size of one generation of a cache of request ID tables, in encoded bytes. A cache has two generations, each of which holds 64
+/// full tables. The acceptor has one cache, and all links to peers share the memory of a second cache.
 pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
 
 /// The smallest share of [`REQUEST_ID_CACHE_BYTES`] that one link gets: two full tables.
@@ -169,8 +182,8 @@ pub const HISTORY_ENTRY_BYTES: u64 = 256;
 /// about 200 bytes of memory.
 pub const ENDS_MAX: usize = 1_000_000;
 
-/// The lag at which a stable timestamp counts as late, in milliseconds. The normal lag is two heartbeats plus their
-/// network delays.
+/// The lag of the *stable timestamp* beyond which a change stream names the nodes that hold it back, in milliseconds. The stable
+/// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
 
 /// The bytes that a read of changes loads from one log at a time. The value is small, because the read has all logs of
@@ -211,7 +224,8 @@ pub const COLLECT_ROWS_MAX: usize = 256;
 /// The maximum number of deletions that one step absorbs into strong values.
 pub const COLLECT_ABSORBED_MAX: usize = 16;
 
-/// How many times in a row a search for tombstones returns to the same rows immediately after it has reconciled their votes.
+/// How many times in succession a search for tombstones retries the same rows at once. It retries after it has resent or proposed their
+/// deletions to bring the replicas' votes into agreement, because the rows may then be collectable.
 pub const COLLECT_TRIES_MAX: u8 = 32;
 
 /// How long one replica leads a shard's tombstone collection before the next replica takes over, in milliseconds.
@@ -248,13 +262,16 @@ pub const TRANSFER_ROWS_MS: u64 = 10_000;
 #[doc(hidden)]
 pub use TRANSFER_ROWS_MS as SNAPSHOT_PAGE_MS;
 
-/// The maximum number of slots that one step drops before a node copies votes.
+/// The maximum number of slots that one step deletes. A node that has lost data deletes its slots before it copies the votes of its
+/// peers.
 pub const SLOTS_DROPPED_AT_ONCE: usize = 8192;
 
-/// The maximum number of separate time ranges of lost writes. Beyond it, the oldest ranges are merged.
+/// The maximum number of separate time ranges of lost writes (*gaps*) that are recorded for a node. Beyond it, the oldest ranges are
+/// merged.
 pub const GAPS_MAX: usize = 8;
 
-/// How long a node bypasses relays after a relayed value was not accepted in time, in milliseconds.
+/// How long a node bypasses relays after a relayed value was not accepted in time, in milliseconds. A *relay* is a replica that
+/// receives a message from another region and forwards it within its own region.
 pub const RELAYS_SHUNNED_MS: u64 = 10_000;
 
 /// The number of shard groups in a version-vector exchange. Vectors are sent only for the groups whose digests differ.
@@ -264,7 +281,7 @@ pub const EXCHANGE_GROUPS: usize = 16;
 pub const EXCHANGE_SHARDS_MAX: usize = 512;
 
 /// A response in a version-vector exchange takes no further shards once it has this many log positions. A shard has one position for
-/// every origin that ever wrote to it.
+/// each of its logs, including the logs of former writers.
 pub const EXCHANGE_PREFIXES_MAX: usize = 16_384;
 
 /// The maximum number of rows in one page of a scan.
@@ -330,7 +347,8 @@ pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
 #[doc(hidden)]
 pub use LOST_VOTES_AGAIN_MS as HANDOVER_AGAIN_MS;
 
-/// The retry interval for a page of votes while a node is still fetching its own log entries, in milliseconds.
+/// The retry interval for a page of votes while a node that lost data is still fetching the log entries that it wrote before the loss,
+/// in milliseconds.
 pub const OWN_LOGS_AGAIN_MS: u64 = 500;
 #[doc(hidden)]
 pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
@@ -346,8 +364,8 @@ pub const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
 /// The number of records that one step deletes from shards that have left the node.
 pub const DELETED_AT_ONCE: usize = 1024;
 
-/// The maximum number of ended logs in all rosters together. A heartbeat carries whole rosters, and must fit in a 4 MiB
-/// message.
+/// The maximum number of logs whose ends are recorded in rosters, over all rosters. A heartbeat carries whole rosters, and must fit in
+/// a 4 MiB message.
 pub const ENDED_LOGS_MAX: usize = 200_000;
 
 /// Limits how many local rows a replica reads to apply one page of a shard transfer. The limit is the number of rows in the page, plus
@@ -378,8 +396,8 @@ pub const HEARTBEAT_LOGS_MAX: usize = 1 << 15;
 /// How long a node keeps sending frequent heartbeats to a peer that requested them, in milliseconds.
 pub const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
 
-/// The minimum interval between two writes of the closed timestamps, in milliseconds. They are added to batches that
-/// are written anyway.
+/// The minimum interval between two writes of the *closed timestamps*, in milliseconds. These are the times up to which each peer's
+/// writes are applied. They are stored together with other disk writes.
 pub const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
 
 /// The time without a message after which a peer counts as unreachable, in milliseconds.
@@ -395,13 +413,13 @@ pub const ATTEMPT_ROUND_TRIPS: u32 = 3;
 /// The minimum timeout of one attempt of a strong operation, in milliseconds.
 pub const ATTEMPT_MS_MIN: u64 = 400;
 
-/// The margin for syncs and CPU load in the timeout of a delegated or combined batch, in milliseconds. The batch is
-/// proposed again after 1.25 times its expected duration plus this margin.
+/// The margin for syncs and CPU load in the timeout of a batch that another node executes for its coordinator, in milliseconds. The
+/// batch is proposed again after 1.25 times its expected duration plus this margin.
 pub const DELEGATE_HEDGE_MS: u64 = 50;
 
-/// The size limit for delegation, in bytes. A delegated batch carries the old value to the delegate and the new value
-/// back. If the two exceed this limit, the batch uses the prepare phase, which sends only the new value. It is far
-/// below the message limit.
+/// The size limit for *delegation*, in bytes. In delegation, a replica in another region (the *delegate*) executes a batch, which saves
+/// a round trip. A delegated batch carries the old value to the delegate and the new value back. If the two exceed this limit, the
+/// batch uses the prepare phase, which sends only the new value. The limit is far below the message limit.
 pub const DELEGATE_BYTES_MAX: usize = 256 << 10;
 
 /// The number of consecutive delegations that a replica may miss before proposers avoid it.
@@ -419,15 +437,16 @@ pub const DELEGATE_STEP_MS: u64 = 20;
 /// contention.
 pub const OWNER_KEPT_MS: u64 = 2000;
 
-/// The granularity with which owners are ranked by their round-trip time to a quorum, in milliseconds.
+/// If two nodes compete to be a row's owner, the node with the shorter round trip to a quorum has priority. The times are compared in
+/// units of this many milliseconds, and the lower node ID breaks a tie.
 pub const OWNER_RANK_MS: u128 = 10;
 
 /// How many times a row's owner retries immediately after a rejection while other nodes are waiting for it. After that, the owner backs
 /// off like any other proposer.
 pub const OWNER_ATTEMPTS_MAX: u32 = 16;
 
-/// How many times a node sends the same batch to a responsive owner before it proposes the batch itself. Its own
-/// proposal would compete with the owner's ballots.
+/// How many times a node sends the same batch to a responsive owner before it proposes the batch itself. The node retries first because
+/// its own proposal would compete with the owner's ballots.
 pub const OWNER_ASKED_MAX: usize = 2;
 
 /// The maximum number of rows whose owner a node tracks.
@@ -462,8 +481,9 @@ pub const GROUP_BYTES_MAX: usize = 1 << 20;
 /// The largest possible batch fits.
 pub const COMBINE_BYTES_MAX: usize = 13 << 18;
 
-/// The maximum number of rows with a reserved ballot. The most recently written rows keep their reservations. A write to any other row
-/// takes one more round trip.
+/// The maximum number of rows with a *reserved ballot*, which acceptors promised during this node's previous write so that its next
+/// write can skip the prepare phase. The most recently written rows keep their reservations. A write to any other row takes one more
+/// round trip.
 pub const KEPT_ROWS_MAX: usize = 16_384;
 
 /// The lifetime of a reserved ballot, in milliseconds. After this time, another node may have written the row in the meantime, and a
@@ -479,7 +499,8 @@ pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 /// The time after which an acceptor recovers an accepted value that is not known to be chosen, in milliseconds.
 pub const RECOVERY_AFTER_MS: u64 = 2000;
 
-/// The number of unsettled rows that are checked per tick.
+/// The maximum number of unsettled rows that one tick checks and, if necessary, starts to recover. A row is *unsettled* if it has an
+/// accepted value that is not known to be chosen.
 pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 
 /// The number of slots that one step scans for unsettled values from before a restart. The step takes less than a
@@ -511,8 +532,7 @@ pub const REPLICA_GONE_MS: u64 = 500;
 /// How long a replica in the same region must be silent before it is presumed dead, in milliseconds: two heartbeats.
 pub const REPLICA_SILENT_MS: u64 = 2 * HEARTBEAT_IDLE_MS;
 
-/// A node that heard from a writer within this many milliseconds (one heartbeat) does not let other nodes close the
-/// writer's logs.
+/// A node that heard from a writer within this many milliseconds (one heartbeat) does not let other nodes seal the writer's logs.
 pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 
 /// The replicas of a region take turns to propose a seal or roster, so that usually only one of them proposes. Each replica waits this
@@ -575,7 +595,7 @@ pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
 /// bytes even if nothing differs. A larger comparison takes longer, and more rows change in the meantime.
 pub const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
 
-/// The number of differing rows per peer whose keys are recorded.
+/// For each peer, repair records the keys of at most this many differing rows.
 pub const REPAIR_ROWS_NAMED: usize = 20;
 
 /// The maximum number of comparisons that a replica leads at once.

@@ -76,9 +76,9 @@ pub(crate) fn url_of(address: &str, has_certs: bool) -> String {
 }
 
 impl ConnectionOptions {
-    /// The trusted CA and the certificate to present. This is the named user's certificate. If no user is named, it is the
-    /// certificate of `root` if that exists, and otherwise that of the node in `HANSA_NODE`. No certificate is presented if there
-    /// is a token.
+    /// The TLS credentials: the trusted certificate authority and the client certificate. The client presents the named user's
+    /// certificate. If no user is named, it presents the certificate of `root` if that exists, and otherwise the certificate of the
+    /// node in `HANSA_NODE`. It presents no certificate if there is a token.
     pub(crate) fn credentials(&self) -> Option<Certs> {
         let certs = Certs::new(self.certs.as_ref()?);
         Some(match self.certificate_name() {
@@ -106,7 +106,7 @@ impl ConnectionOptions {
         let Some((dir, name)) = self.certs.as_ref().zip(name) else {
             return Ok(());
         };
-        // The SDK reports unreadable files when it connects.
+        // Skip the check if the files are unreadable, because the SDK reports that error when it connects.
         let Ok(chain) = Chain::read(dir, &name) else {
             return Ok(());
         };
@@ -284,7 +284,7 @@ impl StoredSession {
         head.read_to_end(&mut bytes).map_err(failed)?;
         let session = match is_new {
             true => client.session(),
-            // The SDK rejects invalid UTF-8 like any other invalid session.
+            // A lossy conversion is safe: the SDK rejects the result of invalid UTF-8 like any other invalid session.
             false => client
                 .resume(&String::from_utf8_lossy(&bytes))
                 .map_err(|error| Failure::Call(error, format!("session {name}")))?,
@@ -296,7 +296,8 @@ impl StoredSession {
         };
         if let Err(unstored) = stored.store_ahead().await {
             if is_new {
-                // The next command would reject an empty file. If the removal fails, that command's error explains what to do.
+                // Remove the new file, because the next command would reject an empty session file. If the removal fails, that
+                // command's error explains what to do.
                 let _ = std::fs::remove_file(path);
             }
             return Err(unstored);

@@ -47,7 +47,7 @@ pub(crate) fn end(error: &clap::Error) -> ExitCode {
     ExitCode::from(failure.code() as u8)
 }
 
-/// The first argument. It is usually the parent command of the unknown word.
+/// The first argument. It is usually the parent of an unknown subcommand, such as `kv` in `hansa kv set`.
 fn first_argument() -> String {
     let first = env::args_os().nth(1).unwrap_or_default();
     first.to_string_lossy().into_owned()

@@ -1,8 +1,7 @@
 //! Change streams at the `strong` level, which report only the versions that log entries mark as chosen.
 //!
-//! A node that answers a strong operation logs the chosen value, unless its region already knows that value. Entries
-//! from two regions can arrive in either order, so a version is skipped if the reader has already passed a newer
-//! version.
+//! A node that answers a strong operation logs the chosen value, unless its region already knows that value. Entries from two regions
+//! can arrive in either order, so a version is skipped if the reader has already received a newer version.
 
 use super::ChangeReader;
 use crate::clock::Hlc;
@@ -19,8 +18,9 @@ pub(super) fn chosen(change: &Change, rules: Rules) -> Option<Stamp> {
 
 /// Whether the chosen version `reported`, from an entry with the timestamp `logged`, supersedes `version`.
 ///
-/// Strong versions restart after a tombstone is collected, so the timestamps are also compared. A node that logs a
-/// later value of a row has advanced its clock past the earlier value.
+/// Versions are ordered first by the row's count of strong writes. That count can restart after the row's tombstone is collected, so a
+/// higher version is not always the later one. The timestamps are therefore compared too: a node that logs a later value of a row has
+/// advanced its clock past the earlier value.
 pub(super) fn supersedes(reported: Stamp, logged: Hlc, version: &Stamp, rules: Rules) -> bool {
     if rules.broken(Mutant::OlderChosenTold) {
         return reported == *version;

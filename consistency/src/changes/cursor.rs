@@ -1,6 +1,7 @@
 //! A reader's position in a change stream: one timestamp per region.
 //!
-//! A cursor does not name a node, shard or log, so it is valid on every replica, also after the membership changes. Its
+//! A cursor does not name a node, shard or log, so it is valid on every replica, even after the membership changes. A read advances it
+//! up to the *resolved timestamps*: for each region, the time up to which this node has applied all of that region's writes. Its
 //! encoding, version 1, contains a [session token](crate::session):
 //!
 //! ```text
@@ -19,13 +20,13 @@ use crate::session::{Context, SessionToken, TokenError};
 
 const VERSION: u8 = 1;
 
-/// The tag that precedes the scan position, which may be empty.
+/// The tag that precedes `Cursor::place` in the encoding. It distinguishes an empty scan position from no position.
 const ROWS: u8 = 1;
 
 /// A reader's position in a change stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// The reader has received every entry at or below these timestamps, and none above them. The context also records the rebalancing
+    /// The reader has received every entry at or below these timestamps, and none above them. The field also records the rebalancing
     /// stage in which the cursor was issued.
     pub times: Context,
     /// While the stream reports existing rows, the reader has received the rows before this storage key.
@@ -35,7 +36,7 @@ pub struct Cursor {
 /// The reason why a cursor was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CursorError {
-    /// The cursor has one of the defects that a session token can have.
+    /// The cursor is damaged, has a newer format or a timestamp in the future, or belongs to another cluster.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The cursor belongs to another keyspace, or to a dropped keyspace with the same name.
@@ -64,8 +65,8 @@ impl Cursor {
         Cursor { place, ..self }
     }
 
-    /// A cursor just before the writes at `moment`. A region that is not resolved up to that time starts at its
-    /// resolved timestamp.
+    /// A cursor just before the writes at `moment`. If this node does not yet have all of a region's writes up to that time, the region
+    /// starts at its resolved timestamp instead.
     pub fn at(resolved: &Resolved, moment: Hlc) -> Cursor {
         Cursor::now(resolved).before(moment)
     }
@@ -100,8 +101,9 @@ impl Cursor {
         (Hlc::ZERO < newest && newest < resolved.horizon).then_some(resolved.horizon)
     }
 
-    /// Limits the cursor to the replica's resolved timestamps. Otherwise, a lagging replica could report an old version as current
-    /// after the reader has received a newer version. The newer version would never be reported again.
+    /// Limits the cursor to the replica's resolved timestamps, so that the entries beyond them are reported again. Otherwise, a lagging
+    /// replica could report an old version as current after the reader has received a newer version. The newer version would never be
+    /// reported again.
     pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
@@ -150,8 +152,8 @@ impl Cursor {
             to,
         };
         let gaps = resolved.gaps.iter().copied().filter(is_passed);
-        // If rebalancing has advanced since the cursor was issued, the reader may have received lost writes from a node that no longer
-        // holds these shards.
+        // If rebalancing has advanced since the cursor was issued, also report the losses of nodes that no longer hold these shards.
+        // The reader may have received the lost writes while such a node still held them.
         let has_moved = self.times.stage() < next.times.stage()
             && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
         let is_inside = |(region, gap): &(RegionId, Gap)| gap.holds(self.times.get(*region));
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn cursors_and_session_tokens_round_trip_with_their_stage() {
+    fn cursors_and_session_tokens_round_trip_with_their_rebalancing_stage() {
         let mut random = Random::default();
         for _ in 0..256 {
             let mut times = Context::new();

@@ -22,8 +22,7 @@ use crate::record::Record;
 use crate::replica::Resolved;
 use crate::topology::ValueType;
 
-/// An index of the rows of a keyspace that have an expiry time and have not been collected. It may contain stale
-/// entries.
+/// An index of the rows of a keyspace that have an expiry time and have not been garbage-collected. It may contain stale entries.
 #[derive(Debug, Default)]
 pub struct Ends {
     by_time: BTreeSet<(Hlc, Row)>,
@@ -189,7 +188,7 @@ mod tests {
         for number in 0..ENDS_MAX {
             assert!(ends.set(&row(number), Hlc(1)).is_ok());
         }
-        // A new expiry time and a removal do not add a row.
+        // The index is full. Changing or removing a row's expiry time still succeeds, and the removal makes room for one new row.
         assert!(ends.set(&row(0), Hlc(2)).is_ok());
         assert!(ends.set(&row(1), Hlc::ZERO).is_ok());
         assert!(ends.set(&row(ENDS_MAX), Hlc(1)).is_ok());

@@ -1,8 +1,8 @@
 //! Combines the pages of several nodes, each of which stores some of the keyspace's shards.
 //!
-//! All nodes read from the same cursor up to the same timestamps. If one node stops earlier, because it is behind or
-//! its page is full, the others must read again up to that point. A page cannot be shortened afterwards, because a
-//! change reported for one entry can also represent later entries.
+//! All nodes read from the same cursor up to the same timestamps. If one node stops earlier, because it is behind or its page is full,
+//! the others must read again up to that point. A page cannot be shortened afterwards, because a change reported for one entry can also
+//! represent later entries. For example, a counter is reported once per page, with its present total.
 
 use super::{Cursor, Kind, Page, RowChange};
 use crate::clock::Hlc;
@@ -12,14 +12,15 @@ use crate::replica::Resolved;
 use crate::session::Context;
 
 impl Resolved {
-    /// Limits the resolved timestamps for a read that must end at or before `until`.
+    /// Limits the resolved timestamps, up to which this node has all writes, for a read from the cursor `from` that must end at or
+    /// before `until`.
     #[must_use]
     pub fn between(&self, from: &Context, until: &Context) -> Resolved {
         let mut resolved = self.clone();
         resolved.times = Context::new();
         for (region, time) in until.iter() {
-            // If a region does not write these shards, none of its entries are missing here. Before a node starts to write the shards,
-            // it advances its clock past `self.moment`.
+            // A region that does not write these shards is complete up to this node's present time, `self.moment`. None of its entries
+            // are missing here, and before a node starts to write the shards, it advances its clock past that time.
             let most = match self.writers.contains(&region) {
                 true => self.times.get(region),
                 false => self.moment,

@@ -1,5 +1,8 @@
-//! Reads the entries of several logs between two times, merged in timestamp order. Sequence numbers are checked, so a
-//! missing entry is an error.
+//! Reads the entries of several logs between two times, merged in timestamp order. Sequence numbers are checked, so a missing entry is
+//! an error.
+//!
+//! Each log has a single writer, its *origin*. A region's *resolved timestamp* is the time up to which this node has applied all of
+//! that region's writes.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

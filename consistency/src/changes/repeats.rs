@@ -3,9 +3,9 @@
 //! A strong write is logged in each region that returned it to a client. An eventual write is logged again if a strong
 //! operation absorbs it. The stream reports such a version at the first of these entries that the cursor passes.
 //!
-//! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is
-//! not enough that the version's own timestamp is below the cursor: its original entry may have been void, or lost with
-//! a disk. If the history is too short to decide, the version is reported again.
+//! To detect a repeat, the reader searches the logs up to the cursor, so the result is the same on every replica. It is not enough that
+//! the version's own timestamp is below the cursor: its original entry may have been discarded because it was never committed, or lost
+//! with a disk. If the history is too short to decide, the version is reported again.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::mutants::Mutant;
 use crate::record::Change;
 use crate::version::Stamp;
 
-/// Versions of the rows of one shard, with their indexes among the changes.
+/// The possibly repeated versions of each row of one shard, each with its index in `ChangeReader::changes`.
 type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
 
 impl ChangeReader<'_> {

@@ -4,9 +4,9 @@
 //! earlier state. [`read_log`](super::read_log) instead returns each delta as it was logged. The state of a row at a time
 //! is the merge of its deltas up to that time, with one exception.
 //!
-//! The exception is tombstone collection. After a tombstone is collected, the row's strong versions start again at 0, so
-//! the tombstone would hide later writes in a merge. Collection is not logged. Each [`LoggedChange`] therefore says up
-//! to when tombstones were collected before the write, and [`RowState`] drops such a tombstone.
+//! The exception is tombstone collection. A merge prefers the write that has seen more strong writes. After a tombstone is collected,
+//! that count can start again at 0, so merging the old tombstone would hide the later writes. Collection is not logged. Each
+//! [`LoggedChange`] therefore says up to when tombstones were collected before the write, and [`RowState`] drops such a tombstone.
 
 use bytes::Bytes;
 
@@ -20,8 +20,8 @@ use crate::record::{Change, Record};
 use crate::request::Found;
 use crate::value::State;
 
-/// For this long after a row is deleted or expires, its tombstone certainly still exists, in milliseconds. The value is half of the
-/// minimum age for collection, which leaves an ample margin for clock skew.
+/// The time after a row is deleted or expires during which its tombstone certainly still exists, in milliseconds. The value is half of
+/// the minimum age for collection, which leaves an ample margin for clock skew.
 const CONCURRENT_WITHIN_MS: u64 = DELETED_MS / 2;
 
 /// The change of one row in a log entry.
@@ -86,8 +86,9 @@ fn collected_before(
     if forgotten == Hlc::ZERO {
         return Ok(Hlc::ZERO);
     }
-    // Detect a write that lost to an old tombstone, as a write from an isolated region can. Either the tombstone is still stored, or
-    // the row is absent although the write is too recent to have been collected.
+    // A write from an isolated region can arrive while an old tombstone still exists, and lose to it. Return zero for such a write, so
+    // that the replay keeps the tombstone. The write has lost if the tombstone is still stored, or if the row is absent although the
+    // write is too recent to have been collected.
     let has_lost = match stored()? {
         Some(record) => record.ends().is_some_and(|ended| ended <= forgotten),
         None => retired < logged,
@@ -171,8 +172,8 @@ impl RowState {
     fn was_collected_before(&self, change: &LoggedChange) -> bool {
         let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
         let ended = self.changed.max(self.state.expires_at());
-        // A full backup does not record when a set element was removed, so the removal may be recent. An add that the removal canceled
-        // can be logged again, and must not bring the element back.
+        // A full backup does not record when a set element was removed, so the removal may be recent. A strong add that the removal
+        // canceled can appear in a second log entry. Keep the tombstone in that case, so that the add does not bring the element back.
         let is_repeated_add = || {
             matches!(&change.state, State::Element(it) if it.strong_add_before(self.replayed))
                 && !change.state.beyond(Some(&self.state))

@@ -1,7 +1,7 @@
 //! Change streams that start with the existing rows.
 //!
-//! Each read first reports the changes to the rows that the reader already has, and then a page of further rows. The
-//! cursor therefore keeps up with the resolved timestamps, and a slow scan does not need a long change history.
+//! Each read first reports the changes to the rows that the reader already has, and then a page of further rows. The cursor's
+//! timestamps therefore keep advancing during the scan, and a slow scan does not need a long change history.
 
 use std::ops::ControlFlow;
 

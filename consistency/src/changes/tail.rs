@@ -1,7 +1,8 @@
-//! The shared part of a feed, which reads a keyspace's changes once for all readers at a node.
+//! The page cache of a *feed*. A feed reads a keyspace's changes once for all readers at a node.
 //!
-//! A *tip* is a set of resolved timestamps, together with a store that holds all writes up to them. A feed reads from one tip to the
-//! next and caches the latest pages in a [`Tail`]. The node and the simulator both run a feed with these steps for each tip:
+//! A region's *resolved timestamp* is the time up to which this node has applied all of that region's writes. A *tip* is a set of
+//! resolved timestamps, together with a store that holds all writes up to them. A feed reads from one tip to the next and caches the
+//! latest pages in a [`Tail`]. The node and the simulator both run a feed with these steps for each tip:
 //!
 //! 1. Get the cursor from [`Tail::position`]. If there is none, [restart](Tail::restart) at the new tip.
 //! 2. Get a page from [`Cursor::skip_to`], and [add](Tail::add) it.
@@ -35,7 +36,8 @@ pub struct Tail<T> {
     pages_max: usize,
 }
 
-/// The cached pages after a cursor. Filtering them does not need access to the tail.
+/// The cached pages after a cursor. The value holds its own references to them, so a reader can filter them without borrowing the
+/// `Tail`.
 #[derive(Debug)]
 pub struct CachedPages {
     from: Cursor,
@@ -48,7 +50,7 @@ fn size(page: &Page) -> usize {
     page.changes.iter().map(RowChange::size).sum()
 }
 
-/// Maps a position to a number that increases from page to page.
+/// Maps a cursor's timestamps to a number that increases from page to page, for a binary search of the cached pages.
 fn rank(times: &Context) -> u128 {
     let clocks = times.iter().map(|(_, it)| u128::from(it.0));
     clocks.sum::<u128>() + u128::from(times.stage())
@@ -66,7 +68,7 @@ impl Filter {
 
 impl Cursor {
     /// Returns an empty page up to the resolved timestamps, without reading the store. Returns `None` if an entry or an expiry lies in
-    /// between. The cursor must be [covered](Cursor::is_covered) and must not be reading rows.
+    /// between. The cursor must be [covered](Cursor::is_covered) and must not be scanning existing rows.
     pub fn skip_to(&self, resolved: &Resolved, ends: Option<&Ends>) -> Option<Page> {
         let next_end = ends.and_then(|it| it.next_after(self.times.newest()));
         let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest())
@@ -121,7 +123,8 @@ impl<T: AsRef<Resolved>> Tail<T> {
     /// Returns whether all waiting readers must be woken. Otherwise, the page concerns only the readers of its rows.
     pub fn add(&mut self, tip: &Arc<T>, page: &Arc<Page>) -> bool {
         let next: &Resolved = T::as_ref(tip);
-        // Requests that wait on a shard without a quorum must fail now, not at the end of their wait.
+        // Wake all readers if the set of shards without a quorum changes. A request that waits on such a shard must fail now, not at
+        // the end of its wait.
         let quorums_changed = self
             .resolved()
             .is_some_and(|it| it.without_quorum() != next.without_quorum());
@@ -143,7 +146,7 @@ impl<T: AsRef<Resolved>> Tail<T> {
     }
 
     /// Returns the pages after a cursor, until they exceed `budget` bytes. Returns `None` if the reader must read the store, because it
-    /// is reading rows or no page begins at its cursor.
+    /// is scanning existing rows or no page begins at its cursor.
     pub fn cached(&self, cursor: &Cursor, mut budget: usize) -> Option<CachedPages> {
         let resolved = self.resolved().filter(|_| cursor.place.is_none())?;
         let mut pages = Vec::new();

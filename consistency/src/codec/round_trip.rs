@@ -19,9 +19,9 @@ use crate::key::{KeyspaceId, Row};
 
 /// The fields that encodings omit on purpose, by type and name.
 const OMITTED_FIELDS: [(&str, &str); 7] = [
-    // Session tokens, cursors and the peer messages of change streams carry the stage separately.
+    // Session tokens, cursors and the peer messages of change streams carry the rebalancing stage separately.
     ("Context", "stage"),
-    // Only session tokens carry the loss mark.
+    // Only session tokens carry this field, which records the newest data loss that the session was checked against.
     ("Context", "loss_mark"),
     // `Configuration` encodes these two.
     ("Moves", "absences"),
@@ -86,17 +86,18 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
             out.put(&Row::new(KeyspaceId(1), 4, &key, b"", element).unwrap());
         }
         "digest" if roll < 75 => out.bytes(&random.bytes(16)),
-        // A total of 8 bytes and one symbol of 17 bytes.
+        // The shortest non-empty `Symbols`: an 8-byte total, followed by one symbol of 17 bytes.
         "symbols" if roll < 75 => out.bytes(&random.bytes(8 + 17)),
         // The highest bits select the optional sections.
         "configuration version" | "roster version" => out.number(random.number()),
-        // A configuration stores former nodes only once rebalancing has set this version.
+        // Never 0. A configuration encodes its former nodes only if its `Moves`, which hold these versions, differ from the default.
         "version" => out.number(1 + roll),
-        // The tag of an actor, of a reset or of expiring updates.
+        // The tag that selects the kind of item in a counter's state.
         "counter item" => out.u8(random.below(4) as u8),
-        // The tag of a page.
+        // The tag that selects a page among the messages of a shard transfer.
         "transfer message" if roll < 50 => out.u8(0x80),
-        // In a list of regions, the number 256 introduces a context's moment or a read-only region.
+        // In a list of regions, the number 256 is special. In a `Context`, it marks the time at which a session saw a value expire. In
+        // a `Topology`, it marks a read-only region.
         "number" if roll < 25 => out.number(256),
         // The first byte of an enum selects the variant.
         _ if is_first && roll < 50 => out.number(random.below(11)),
@@ -134,7 +135,8 @@ fn generate<T: Encode>(random: &mut Random) -> Option<T> {
             (Err(DecodeError::Malformed { what }), true) => what,
             (_, true) => "",
         };
-        // Some records extend to the end of the input, so their decoders always read the padding.
+        // Sometimes try to decode without the padding. Some records extend to the end of the input, so their decoders always read the
+        // padding and would never finish.
         if random.below(2) == 0 {
             let mut unpadded = Decoder::new(&Bytes::copy_from_slice(&bytes));
             if let Ok(value) = T::decode(&mut unpadded) {

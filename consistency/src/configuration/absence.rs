@@ -1,7 +1,7 @@
 //! The configuration's record of absent nodes, and the conditions under which a move can continue without them.
 //!
-//! A move can skip an unresponsive node only if the change does not affect the node's region, and the other nodes still
-//! form the necessary quorums. `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
+//! A *move* is a rebalancing. It can skip an unresponsive node only if the change does not affect the node's region, and the other
+//! nodes still form the necessary quorums. `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,8 @@ pub struct Absences {
     pub absent: BTreeSet<NodeId>,
     /// The nodes that missed a stage and are not known to have caught up, each with the last stage that it completed.
     pub missed: BTreeMap<NodeId, u64>,
-    /// The nodes that are known to every node in `missed`. A node accepts messages only from nodes that it knows, so
-    /// one of these nodes must stay in the cluster to send the later versions.
+    /// The nodes that every node in `missed` has in its own, older topology. A node accepts messages only from nodes in its topology,
+    /// so one of these nodes must stay in the cluster to send it the later configuration versions.
     pub known: BTreeSet<NodeId>,
 }
 
@@ -63,13 +63,13 @@ impl Moves {
             role(&old) == role(&new)
         };
         let has_absent = |replicas: &Voters| replicas.nodes().any(|it| absent.contains(&it));
-        // An absent voter still uses the old placement. It could inherit a former replica's quota share, although the
-        // new placement gives that share to another node.
+        // A quota shard cannot move while a voter is absent. That voter still uses the old placement, so it could inherit a former
+        // replica's quota share, although the new placement gives that share to another node.
         let keyspace = topologies[1].keyspace(shard.keyspace);
         let may_take_shares =
             keyspace.is_some_and(|it| it.value_type == ValueType::Quota) && has_absent(&old.voting);
-        // An absent node could reveal entries of a force-removed node after sessions have stopped waiting for that
-        // writer.
+        // A shard cannot move with both an absent and a force-removed replica. The absent replica may have log entries of the removed
+        // one, and could deliver them after sessions have stopped waiting for that node's writes.
         let may_hide_entries = has_absent(&old.all) && old.all.nodes().any(|it| self.gives_up(it));
         let is_present = |node| !absent.contains(&node) && !self.gives_up(node);
         old == new

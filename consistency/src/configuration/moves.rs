@@ -1,8 +1,10 @@
 //! The configuration's record of a move (rebalancing), and the rules for starting, advancing and rolling back a move.
 //!
-//! All shards of a topology change pass through the three [`Stage`]s together. A stage ends when every node has
-//! completed it, except for absent nodes (`absence.rs`) and force-removed nodes. Only one change can move data at a
-//! time.
+//! All shards of a topology change pass through the three [`Stage`]s together. A stage ends when every node has completed it, except
+//! for absent nodes (`absence.rs`) and force-removed nodes. Only one change can move data at a time.
+//!
+//! A *replica set* is the replicas of a shard in one region. Its *generation* is the configuration version that started the last move
+//! of a set of several replicas in that region, or 0 if there was no such move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -84,8 +86,8 @@ impl Move {
         fits.then_some(wider).ok_or(MoveRefused::UnderWay)
     }
 
-    /// Whether the move can be rolled back. A force-removed node must not count again, because a node that lost data
-    /// may have recovered its votes without that node.
+    /// Whether the move can be rolled back. It cannot after a force-removal, because the removed node would count toward quorums again.
+    /// In the meantime, a node that lost data may have recovered its votes without consulting the removed node.
     fn may_roll_back(&self) -> bool {
         self.stage < Stage::Moved && self.given_up.is_empty()
     }
@@ -98,7 +100,8 @@ pub struct Moves {
     pub under_way: Option<Move>,
     /// The last version that changed the role of any replica. It identifies the current stage.
     pub since: u64,
-    /// The newest stage that has ended. Every node has completed it, except for the nodes that missed it.
+    /// The newest stage that has ended, identified by the version that started it. Every node has completed it, except for the nodes
+    /// that missed it.
     pub done: u64,
     /// For each region, the last version in which one of its nodes was force-removed.
     pub losses: BTreeMap<RegionId, u64>,
@@ -200,7 +203,8 @@ impl Moves {
         );
         moves.force_remove(next, given_up, version)?;
         if moves.since != self.since {
-            // The remaining nodes may not form the quorums without the absent nodes.
+            // The stage restarts, so wait for the absent nodes again. After this change, the other nodes may no longer form the quorums
+            // without them.
             moves.absences.absent.clear();
         }
         Ok(moves)
@@ -239,7 +243,7 @@ impl Moves {
         }
         let has_quorum = |shard| from.voters(shard).reached(stays);
         let is_known = || under_way.stage == Stage::Moved || from.shards().all(has_quorum);
-        // The configuration voters of the old topology also decide the end of the move.
+        // A quorum of the old topology's configuration voters must remain, because they also decide the end of the move.
         match nodes.is_empty() || (deciders(&from).reached(stays) && is_known()) {
             true => Ok(()),
             false => Err(MoveRefused::NoQuorumLeft),
@@ -309,7 +313,8 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
         keyspace
             .regions
             .retain(|it| before.regions.contains_key(it));
-        // Ignore witness regions, which always have fewer nodes than the replication factor.
+        // Until the move ends, limit the replication factor to the number of nodes that the keyspace's regions already have. Ignore
+        // regions that will still have too few nodes after the move, such as witnesses.
         let count = |topology: &Topology, region: &RegionId| {
             topology.regions.get(region).map_or(0, Vec::len)
         };
@@ -331,8 +336,9 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
     Ok(from)
 }
 
-/// The regions in which the change replaces, resizes or creates a set of several replicas. These regions stop using
-/// rosters, because a roster supports only one set of nodes.
+/// The regions in which the change replaces, resizes or creates a set of several replicas. These regions switch from *rosters* to
+/// *seals* to decide where a failed replica's logs end (`docs/internals/glossary.md`), because a roster works only for a fixed set of
+/// nodes.
 fn regions_to_seal(before: &Topology, next: &Topology) -> BTreeSet<RegionId> {
     let mut regions = BTreeSet::new();
     for (old, new) in before.keyspaces.iter().zip(&next.keyspaces) {

@@ -1,4 +1,4 @@
-//! The role of each replica of one shard. During a move, the roles of the old and new replicas depend on the stage:
+//! The role of each replica of one shard. During a *move* (a rebalancing), the roles of the old and new replicas depend on the stage:
 //!
 //! | Stage | Receive entries | Count as writers | Vote | Serve clients |
 //! | --- | --- | --- | --- | --- |
@@ -6,10 +6,11 @@
 //! | `joint` | old and new | old and new | a quorum of each | old |
 //! | `moved` | old and new | old and new | new | new |
 //!
-//! If a region has several replicas, the replicas that vote there also commit the region's log entries.
+//! If a region has several replicas, the replicas that vote there also *commit* the region's log entries: an entry is committed once a
+//! majority of them has stored it.
 //!
-//! A new replica counts as a writer one stage before it serves writes. By the time it serves them, every node includes
-//! it in the region's closed timestamp.
+//! A new replica counts as a writer one stage before it serves writes. By the time it serves them, every node includes it in the
+//! region's *closed timestamp*, the time up to which a node has all of that region's writes.
 //!
 //! A replica in a read-only region receives entries and serves reads below the `strong` level. It is neither a writer
 //! nor a voter, so making a region writable or read-only requires a move.
@@ -140,7 +141,7 @@ impl Placement {
         &self.both.all
     }
 
-    /// The replicas whose entries a session may have seen.
+    /// The replicas that count as writers: a session may have seen log entries that they wrote.
     pub fn writers(&self) -> &Voters {
         match self.stage {
             Some(Stage::Learning) => &self.old.voting,

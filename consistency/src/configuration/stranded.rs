@@ -27,8 +27,9 @@ impl Moves {
             && !(deciders(established).reached(stays) && next.shards().all(has_quorum))
     }
 
-    /// Whether a node that has lost data needs the votes of nodes that the move force-removes. `remembers` is true for
-    /// a node that has kept all state on which its region relies.
+    /// Whether a node that has lost data needs the votes of nodes that this rebalancing force-removes. `remembers` is true for a node
+    /// that replaces an intact store after an eviction. Such a node loses its rows, but still knows its region's decisions about where
+    /// logs end.
     pub fn strands_lost(
         &self,
         next: &Topology,

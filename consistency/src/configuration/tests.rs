@@ -1,3 +1,5 @@
+//! Tests of the rules for topology changes and of the configuration's encoding. A *move* is a rebalancing.
+
 use super::*;
 use crate::clock::Hlc;
 use crate::version::Origin;
@@ -68,7 +70,7 @@ fn move_is_rejected_if_it_could_lose_data_or_another_is_in_progress() {
         step(&none, (&before, &after), &[0]),
         Err(MoveRefused::Stays(NodeId(0)))
     );
-    // Node 1 is the only replica of some shard.
+    // Node 1 cannot be force-removed, because it is the only replica of some shard.
     assert_eq!(
         step(&none, (&before, &after), &[1]),
         Err(MoveRefused::NoQuorumLeft)
@@ -170,7 +172,7 @@ fn force_removal_cannot_leave_a_minority_in_a_region_or_be_rolled_back() {
 }
 
 #[test]
-fn chain_messages_round_trip_and_truncated_ones_are_rejected() {
+fn configuration_messages_round_trip_and_truncated_ones_are_rejected() {
     let (before, after) = (topology(&[2, 1]), without(topology(&[2, 1]), 1));
     let moves = Moves::default().followed_by((&before, &after), &BTreeSet::new(), 7);
     let eviction = Eviction {

@@ -14,7 +14,7 @@ use super::{escape, escaped, unescape};
 /// The type of a map field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum FieldType {
-    /// A byte string. The write with the highest stamp wins.
+    /// A byte string. Of concurrent writes, the one with the highest version (`Stamp`) wins.
     Register,
     /// A sum of increments and decrements.
     Counter,

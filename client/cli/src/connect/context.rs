@@ -133,7 +133,7 @@ pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, F
     let context = select_endpoints(reach)?;
     reach.token = variable("HANSA_TOKEN").filter(|_| reach.user.is_none());
     if reach.certs.is_none() {
-        // A context never inherits certificates from the environment.
+        // `HANSA_CERTS` applies only if no context is in use, even if the context has no certificates.
         let (certs, user) = match &context {
             Some(context) => (context.certs.clone(), context.user.clone()),
             // As in a node's settings, `off` means no certificates.
@@ -189,7 +189,7 @@ fn select_endpoints(reach: &mut ConnectionOptions) -> Result<Option<Context>, Fa
     }
     let contexts = match place() {
         Some(path) if named.is_some() || path.is_file() => read(&path)?,
-        // A service account may have no home directory, or one that it cannot read.
+        // Continue without contexts. A service account may have no home directory, or one that it cannot read.
         _ => Contexts::default(),
     };
     let Some(name) = named.or(contexts.current.as_ref()) else {

@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The responding nodes, starting with the endpoints from the command line.
 pub(crate) struct ReachableNodes {
     found: Vec<RespondingNode>,
-    /// The regions of the restricted keyspaces.
+    /// The allowed regions of each keyspace that has a residency restriction.
     homes: BTreeMap<String, Vec<String>>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct ClusterInfo {
     pub(crate) described: TopologySpec,
     /// The nodes of the topology that did not answer, by name.
     pub(crate) silent: Vec<String>,
-    /// The regions of the given endpoints. They are the only evidence of where the command runs.
+    /// The regions of the endpoints that the user gave. Residency checks assume that the command runs in one of these regions.
     pub(crate) near: Vec<String>,
 }
 
@@ -79,7 +79,7 @@ impl ReachableNodes {
         }
         let near = found.iter().map(|(_, it)| it.region.clone()).collect();
         let others = others(reach, &topology, &found);
-        // From this machine, an address in the topology may lead to a node of another cluster.
+        // Keep only the nodes of this cluster. From this machine, an address in the topology may lead to a node of another cluster.
         let ours = |(_, status): &RespondingNode| status.cluster_id == id;
         found.extend(connect_all(reach, others).await.0.into_iter().filter(ours));
         let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
@@ -93,7 +93,7 @@ impl ReachableNodes {
             regions: topology.regions,
             keyspaces: topology.keyspaces,
         };
-        // Put the nodes that are behind or not voting last.
+        // Failover tries the nodes in this order, so put the nodes that lag in replication or do not vote last.
         let lacks = |status: &StatusReply| {
             let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
             behind || status.standing() != Standing::Voting
@@ -161,7 +161,7 @@ impl ReachableNodes {
 }
 
 impl ClusterInfo {
-    /// The topology in the resolved form that nodes use.
+    /// The topology with the numbers that nodes assign to its regions, nodes and keyspaces.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {
             Failure::local(format!(
@@ -205,8 +205,9 @@ impl ClusterInfo {
             .collect()
     }
 
-    /// Whether this cluster has the given ID, and at least one node with the given incarnation. The incarnations detect a cluster
-    /// that was rebuilt under an old ID, because every node that starts without its data takes a new incarnation.
+    /// Whether this cluster has the given ID, and at least one node still has the incarnation that `nodes` lists for it. An
+    /// *incarnation* is a random number that a node replaces when it starts without its data, so the comparison detects a cluster that
+    /// was rebuilt under an old ID.
     pub(crate) fn is(&self, id: &str, nodes: &BTreeMap<String, u32>) -> bool {
         let known = |status: &StatusReply| nodes.get(&status.node) == Some(&status.incarnation);
         self.id == id && self.statuses.iter().any(known)
@@ -264,7 +265,7 @@ fn others(
 pub(crate) struct FailoverRequest<'a> {
     nodes: Vec<&'a Admin>,
     asked: usize,
-    /// The latest error, preferring any other error over `NOT_HERE`.
+    /// The latest error. `NOT_HERE` only means that a node does not store the shard, so it never replaces an earlier error.
     last: Option<Error>,
 }
 
@@ -291,8 +292,8 @@ impl<'a> FailoverRequest<'a> {
         }
     }
 
-    /// Records that the current node failed, and waits until the next node may be tried. Returns an error if it is not retryable or
-    /// no attempts are left.
+    /// Records that the current node failed, and waits until the next node may be tried. Returns an error if the failure is not
+    /// retryable or no attempts are left.
     pub(crate) async fn failed(&mut self, error: Error) -> Result<(), Error> {
         let passes = matches!(
             error.kind(),

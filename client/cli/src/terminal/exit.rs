@@ -48,7 +48,7 @@ Exit codes:
   5  no endpoint was reachable; nothing was sent
   6  applied fully or partly, but a later step failed, such as printing or saving the session";
 
-/// The error context of `hansa admin cut` and `heal`.
+/// The error context of `hansa admin cut` and `heal`. An *error context* names the failed operation in an error message.
 pub(crate) const LINKS: &str = "the demo's links";
 
 /// The error context of `hansa backup create`.
@@ -103,14 +103,13 @@ pub(crate) enum Failure {
 pub(crate) struct Stopped {
     /// The most severe failure of any line.
     pub(crate) worst: Failure,
-    /// The unit of the numbers: lines, or entries of an array.
+    /// The word for what the numbers below count: the lines of a file, or the entries of a JSON array.
     pub(crate) unit: &'static str,
     /// How many lines were applied.
     pub(crate) applied: u64,
-    /// The lines that were not applied. Their number is at most twice the concurrency limit, plus one.
+    /// The lines that were not applied. The list is short: it has at most twice as many lines as `--concurrency`, plus one.
     pub(crate) failed: Vec<u64>,
-    /// The lines that may have been applied, each with its value for `--request-id` if it has one. There are at most as many as the
-    /// concurrency limit.
+    /// The lines that may have been applied, each with its value for `--request-id` if it has one. `--concurrency` limits their number.
     pub(crate) maybe: BTreeMap<u64, Option<String>>,
     /// The last line that was read. Every line up to it was applied, unless it is in `failed` or `maybe`.
     pub(crate) last: u64,

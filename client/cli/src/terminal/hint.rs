@@ -26,7 +26,8 @@ pub(crate) fn invocation() -> String {
             false => "cargo run --release --".to_owned(),
         };
     }
-    // A name without a directory was not resolved through this process's PATH, so it may not work again.
+    // Use the name that started the program only if it includes a directory. A bare name would not work again, because the search of
+    // PATH above did not find this program.
     let called = env::args_os().next().map(PathBuf::from);
     let called = called.filter(|path| path.components().nth(1).is_some());
     quoted(&called.unwrap_or(ours).to_string_lossy())
@@ -157,7 +158,7 @@ fn of_security(error: &Error, doing: &str, hansa: &str) -> Option<String> {
     })
 }
 
-/// The commands that write and read the value type named in the error context `doing`.
+/// The commands that write and read a keyspace's value type. `doing` describes the failed operation, and ends with that type.
 fn fitting(doing: &str) -> Option<&'static str> {
     let (_, value_type) = doing.rsplit_once(OF_TYPE)?;
     Some(match value_type {
@@ -175,7 +176,7 @@ fn fitting(doing: &str) -> Option<&'static str> {
 /// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
-        // This advice does not apply to the lines of an import.
+        // Suggest `--request-id` only if there is no error context. That excludes imports, which report an ID for each line.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \
                  once; or {}",

@@ -136,7 +136,7 @@ impl Output {
         Ok(())
     }
 
-    /// Prints a progress note to standard error. In the JSON formats, that stream is reserved for errors.
+    /// Prints a progress note to standard error. Prints nothing in the JSON formats, which reserve that stream for errors.
     pub(crate) fn remark(self, line: &str) {
         if !self.is_json() {
             let _ = writeln!(io::stderr(), "{line}");
@@ -157,7 +157,8 @@ impl Output {
         };
     }
 
-    /// Like [`Output::explain`] for a list. In JSON lines, the receipt needs its own line, because each row is a separate object.
+    /// Like [`Output::explain`], for a list of rows. The `jsonl` format has no enclosing object that could hold the receipt, so the
+    /// receipt is printed as a JSON line on standard error.
     pub(crate) fn explain_list(self, wanted: bool, of_all: &Receipt) {
         if wanted && self.style == Style::Jsonl {
             let line = json!({"receipt": receipt(of_all)});
@@ -206,7 +207,8 @@ fn aligned(arrangement: ContentArrangement, head: &[&str], rows: &[Vec<String>])
         .collect()
 }
 
-/// Returns a column's header in the table format. Tab-separated output keeps the released names, which scripts parse.
+/// Returns a column's header in the table format. Tab-separated output uses `name` unchanged, because scripts depend on the names of
+/// earlier releases.
 fn table_header(name: &str) -> &str {
     match name {
         "a second" => "requests/s",

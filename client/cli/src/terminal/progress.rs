@@ -31,8 +31,8 @@ impl ProgressBar {
         }
     }
 
-    /// Redraws the bar if a redraw is due, and is nearly free otherwise. `all` is 0 if the total is unknown, and then only `words`
-    /// is shown.
+    /// Shows that `done` of `all` items are finished, followed by the text from `words`. If the total is unknown, `all` is 0 and only
+    /// the text is shown. Frequent calls are cheap, because the bar is redrawn at most once per `PERIOD`.
     pub(crate) fn show(&self, done: u64, all: u64, words: impl FnOnce() -> String) {
         let past = self.began.elapsed();
         let drawn = Duration::from_millis(self.drawn.load(Ordering::Relaxed));

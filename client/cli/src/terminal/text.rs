@@ -73,7 +73,7 @@ fn escape(bytes: &[u8]) -> String {
     let quotes = ['"', '\''];
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        // `escape_debug` would escape quotes as well, and values are often JSON.
+        // Copy quotes unchanged. `escape_debug` would escape them, which would make JSON values hard to read.
         for piece in chunk.valid().split_inclusive(quotes) {
             let text = piece.trim_end_matches(quotes);
             shown.extend(text.escape_debug());

@@ -16,7 +16,7 @@ use serde_json::Value as Json;
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// The number of ports that one demo uses, from the base to the last link.
+/// The number of ports that one demo uses, from its base port to the port of its last simulated network link.
 const PORTS: u16 = 210;
 
 fn alone() -> MutexGuard<'static, ()> {
@@ -260,7 +260,7 @@ fn reads_get_the_best_level_that_holds(endpoint: &str) {
     assert_eq!(near["missed_wishes"][0], "TOO_FAR");
     let far = receipt("strong@20s,session");
     assert_eq!((&far["level"], &far["wish"]), (&"strong".into(), &0.into()));
-    // Without a bound, the staleness can reach 1.5 s.
+    // Without a bound, the staleness can reach 1.5 s. Read several times to check that the bound of 700 ms is enforced.
     for _ in 0..5 {
         let fresh = receipt("bounded=700ms");
         assert!(fresh["staleness_ms"].as_u64().unwrap() <= 700, "{fresh}");
@@ -366,7 +366,7 @@ fn conflicts_from_a_partition_are_listed_once_and_can_be_restored() {
     let strong = ["--level", "strong", "--endpoint", &ports[1]];
     let get = [&["kv", "get", "profiles", "ledger/a"], &strong[..]].concat();
     assert_eq!(done(&get), "cut");
-    // The row no longer holds the winning value.
+    // A second restore fails without `--force`, because the row no longer holds the value that won the conflict.
     let again = conflicts(&["restore", id]);
     assert_eq!(again.status.code(), Some(1), "{}", text(&again.stderr));
     assert!(text(&again.stderr).contains("--force"));
@@ -445,7 +445,7 @@ fn an_evicted_region_rejoins_with_a_new_store_and_keeps_its_writes() {
 }
 
 #[test]
-fn a_kept_directory_preserves_writes_across_restarts() {
+fn demo_with_a_data_directory_preserves_writes_across_restarts() {
     let _alone = alone();
     let (base, folder) = (free_base(), tempfile::tempdir().unwrap());
     let directory = folder.path().join("kept");
@@ -486,7 +486,7 @@ fn a_kept_directory_preserves_writes_across_restarts() {
 
 #[test]
 fn demo_reports_a_busy_port_and_starts_nothing() {
-    // Otherwise this test could occupy a port that another demo is about to use.
+    // Take the lock although no node will start, because this test could occupy a port that another demo is about to use.
     let _alone = alone();
     let base = free_base();
     let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2)).unwrap();
@@ -553,7 +553,7 @@ fn shown_in(document: &str) -> Vec<Shown> {
             _ => {}
         }
     }
-    // These commands start the demo itself.
+    // Skip the commands that set up and start the demo, which is already running.
     all.retain(|it| !it.command.starts_with("alias ") && !it.command.starts_with("cargo "));
     all
 }
@@ -575,7 +575,8 @@ fn is_answer(printed: &str, answer: &[String]) -> bool {
 }
 
 impl Shown {
-    /// Runs the command in a shell, as a reader would. Retries if the expected output may take a moment to appear.
+    /// Runs the command in a shell, as a reader would. Retries until the documented output appears, unless the command is not safe to
+    /// repeat.
     fn try_out(&self, base: u16, folder: &Path, certs: Option<&str>) {
         let endpoints = endpoints(base).replace("http://", "");
         let script = format!(
@@ -653,8 +654,8 @@ fn expected_output_is_matched_line_by_line() {
     assert!(!is_answer(printed, &answer(&["price ... trips"])));
 }
 
-/// Each entry has a schema definition, the expected exit code and a command. The order matters, because later commands read the
-/// writes of earlier commands.
+/// Each entry has the name of a definition in the JSON schema, the expected exit code and a command. The order matters, because later
+/// commands read the writes of earlier commands.
 const DESCRIBED: &[(&str, i32, &str)] = &[
     ("kv put", 0, "kv put profiles a 1"),
     ("kv get", 0, "kv get profiles a"),

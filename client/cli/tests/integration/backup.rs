@@ -144,7 +144,7 @@ fn a_backup_merges_into_a_cluster_with_a_different_topology() {
         "kv", "contains", "carts", "ada", "salt", "--level", "strong",
     ]);
 
-    // After a restore into the original cluster, each increment counts once. No single node held the whole backup.
+    // Back up the second cluster, and restore it into the first. Increments that both clusters contain must count only once.
     let back = format!("{backup}-2");
     assert_eq!(away.json(&["backup", "create", &back])["shards"], 35);
     home.ok(&["backup", "restore", &back]);
@@ -186,7 +186,7 @@ fn an_interrupted_backup_resumes_and_is_never_mixed_with_another() {
     }
     running.kill().unwrap();
     running.wait().unwrap();
-    // The backup may have finished before the kill.
+    // The backup may have finished before the kill, so remove its manifest and one shard's file to make sure that it is incomplete.
     let _ = fs::remove_file(Path::new(&backup).join("manifest"));
     let last = Path::new(&backup).join("remote-0003.rows");
     let _ = fs::remove_file(&last);
@@ -359,7 +359,7 @@ fn recover_saves_the_surviving_data_for_a_new_cluster() {
 fn repair_compares_the_rows_of_all_nodes() {
     let away = Cluster::start(AWAY);
     fill(&away);
-    // Rows differ while replication is in progress.
+    // Wait until the replicas agree, because their rows differ while replication is in progress.
     away.until(&["repair", "verify"], 0);
     let nodes = away.ok(&["repair", "run", "-o", "json"]);
     let nodes: Json = serde_json::from_str(&nodes).unwrap();

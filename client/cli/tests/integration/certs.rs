@@ -223,7 +223,7 @@ fn a_tls_client_reports_that_the_cluster_uses_plaintext() {
 }
 
 impl Cluster {
-    /// Performs a rolling restart with changed settings. Waits until all nodes serve before each next restart.
+    /// Performs a rolling restart with changed settings. After each restart, waits until all nodes serve.
     fn roll(&mut self, change: impl Fn(&mut Settings)) {
         for number in 0..self.nodes.len() {
             change(&mut self.settings[number]);
@@ -355,7 +355,8 @@ fn a_node_that_starts_slowly_is_not_reported_as_lacking_a_certificate() {
     });
     cluster.restart(0, CONNECT_WITHIN + RECONNECT_PAUSE_MAX);
     let begun = Instant::now();
-    // An abandoned connection is counted until the node detects that it is closed.
+    // Peers abandon their connections during the slow startup. The node counts those connections as lacking a certificate until it
+    // detects that they are closed, so wait for the warning to disappear.
     while statuses(&cluster)[0]["certs_trouble"] != "" {
         assert!(begun.elapsed() < PATIENCE, "{:?}", statuses(&cluster)[0]);
     }

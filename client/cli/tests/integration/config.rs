@@ -21,7 +21,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn files_from_config_init_pass_the_check() {
+fn files_from_config_init_pass_config_check() {
     let folder = tempfile::tempdir().unwrap();
     let made = hansa(folder.path(), &["config", "init", "new"]);
     assert_eq!(made.status.code(), Some(0), "{}", text(&made.stderr));
@@ -49,14 +49,14 @@ fn node_files(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn files_in_deploy_pass_the_check() {
+fn files_in_deploy_pass_config_check() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut files = Vec::new();
     node_files(&deploy, &mut files);
     assert!(files.len() >= 4, "three regions and a service: {files:?}");
     for file in files {
         let file = file.to_str().unwrap();
-        // The operator creates the certificates during deployment.
+        // Check with `--certs off`, because the certificates exist only after an operator has created them during deployment.
         let check = ["config", "check", "--certs", "off", "--config", file];
         let checked = hansa(&deploy, &check);
         assert_eq!(checked.status.code(), Some(0), "{}", text(&checked.stderr));
@@ -94,7 +94,7 @@ fn checked(folder: &Path, variables: &[(&str, &str)]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn the_check_finds_variables_that_nothing_reads() {
+fn config_check_rejects_misspelled_environment_variables() {
     let folder = tempfile::tempdir().unwrap();
     hansa(folder.path(), &["config", "init", "new"]);
     for (name, meant) in [
@@ -122,7 +122,7 @@ fn the_check_finds_variables_that_nothing_reads() {
 }
 
 #[test]
-fn the_check_finds_a_mismatched_data_directory_and_addresses_without_brackets() {
+fn config_check_rejects_a_mismatched_data_directory_and_ipv6_without_brackets() {
     let folder = tempfile::tempdir().unwrap();
     hansa(folder.path(), &["config", "init", "new"]);
     let path = folder.path().join("new/topology.toml");

@@ -54,7 +54,7 @@ fn siblings_remain_until_a_client_that_has_read_them_writes() {
     let conflicts = cluster.json(&["kv", "scan", "drafts", "--conflicts"]);
     assert_eq!(conflicts["key"], "letter");
 
-    // Follow the advice in the message.
+    // A read that finds siblings prints a hint with the `--context` value that replaces them. Write with that value.
     let several = cluster.hansa(&get);
     let hint = err(&several);
     let words: Vec<&str> = hint.split_whitespace().collect();
@@ -68,7 +68,7 @@ fn siblings_remain_until_a_client_that_has_read_them_writes() {
         "ours",
     );
 
-    // A write's etag is not a valid context, because the writer has not read the value's siblings.
+    // The etag that a write returns is not valid for `--context`, because the writer has not read the value's siblings.
     let written = cluster.json(&["kv", "put", "drafts", "letter", "more"]);
     let etag = written["etag"].as_str().unwrap();
     let refused = cluster.hansa(&["kv", "put", "drafts", "letter", "x", "--context", etag]);
@@ -190,7 +190,7 @@ fn the_fields_of_a_map_have_types_of_their_own() {
         "yes\n"
     );
 
-    // Clear deletes a set field, a map, and then the rest of the partition key.
+    // `kv clear` deletes one row in each of three scopes: a set field, the map under one sort key, and the whole partition key.
     let session = folder.path().join("session");
     let in_session = |words: &str| kv(&format!("{words} --session {}", session.display()));
     in_session("add users zoe tea --field likes");

@@ -57,7 +57,7 @@ struct ClusterMeasurements {
     priced: BTreeSet<String>,
     /// The staleness of each region relative to each other region.
     late: BTreeMap<String, BTreeMap<String, Duration>>,
-    /// The hypothetical default level.
+    /// The default level to assume, from `--what-if level=LEVEL`.
     level: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl ClusterMeasurements {
         self.regions.insert(region.clone(), known.and(samples));
         borders::add_staleness(self.late.entry(region.clone()).or_default(), status);
         self.priced.insert(region);
-        // Some nodes may not have received the newest default levels yet.
+        // Keep the topology with the newest default levels, because some nodes may not have received those levels yet.
         if topology.default_levels_version >= self.topology.default_levels_version {
             self.topology = topology;
         }
@@ -213,7 +213,7 @@ impl ClusterMeasurements {
             each.flat_map(|it| commands.iter().map(move |command| of(it, command)))
                 .sum()
         };
-        // Every replica finds the same conflicts.
+        // Every replica counts the same conflicts, so use one region's sum and divide it by the number of replicas.
         let lost = |it: &Samples| it.count("hansa_conflicts_total", &[("keyspace", name)]);
         let lost = self.regions.values().map(lost).fold(0.0, f64::max);
         KeyspaceUsage {

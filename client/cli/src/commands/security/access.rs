@@ -91,7 +91,8 @@ fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-/// Returns the newest rules and the node that supplied them. The reply shows that this node can reach a majority.
+/// Returns the newest rules and the node that supplied them. That node has just read the rules from a majority of regions, so the
+/// caller also sends its changes there.
 async fn newest(nodes: &ReachableNodes) -> Result<(Rules, Admin), Failure> {
     let mut failover = nodes.failover("")?;
     let reply = failover
@@ -150,8 +151,8 @@ impl ClusterRules {
         next.map_err(|error| Failure::local(error.to_string()))
     }
 
-    /// Reads the rules from every node before a change, to learn which nodes allow this user to read them. If there are no rules
-    /// yet, each node also confirms that none exist.
+    /// Reads the rules from every node before a change, so that `spread` knows which nodes allowed this user to read them. If there are
+    /// no rules yet, each node must also confirm that with a majority of regions.
     async fn before(&self) -> RepliesByNode<()> {
         self.ask_all(self.rules.version == 0).await
     }
@@ -161,7 +162,7 @@ impl ClusterRules {
         self.nodes.ask(|_| true, ask).await
     }
 
-    /// Makes every node fetch the newest rules now.
+    /// Makes every node fetch the newest rules now, and returns the nodes that did not confirm them.
     async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
         let mut answers = self.ask_all(true).await;
         for (node, answer) in &mut answers {
@@ -176,7 +177,8 @@ impl ClusterRules {
         PendingNodes(self.cluster.missing(|_| true, &answers))
     }
 
-    /// Prints the changes in a file. If a version is given, also replaces the rules of that version.
+    /// Prints how the rules in `file` differ from the cluster's rules. If `replaced` is given, also applies the file, provided that the
+    /// cluster's rules still have that version.
     async fn apply(
         &self,
         output: Output,
@@ -266,7 +268,8 @@ impl ClusterRules {
                  token IDs"
             )));
         }
-        // The note is only advice, so an invalid topology must not prevent the revocation.
+        // The topology is needed only to warn that the last administrator token was revoked, so an invalid topology must not prevent
+        // the revocation.
         let names = self.cluster.names().ok();
         let has_administrator = |rules: &Rules| {
             let names = names.as_ref();

@@ -135,7 +135,7 @@ fn print(args: &EraseArgs, receipt: &Json, is_complete: bool) -> Result<Code, Fa
     )
 }
 
-/// Runs a step on the first available node of a home region.
+/// Runs one step of the erasure on the first available node of a home region.
 async fn at_any(nodes: &ReachableNodes, step: &EraseRequest) -> Result<EraseReply, Failure> {
     let mut failover = nodes.failover(&step.keys)?;
     let reply = failover.run(|node| node.erase(step.clone())).await;

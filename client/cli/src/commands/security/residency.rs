@@ -66,7 +66,7 @@ struct KeyspaceSummary {
     records_elsewhere: u64,
     bytes_sent_elsewhere: u64,
     messages_refused: u64,
-    /// The nodes that hold or sent data outside the allowed regions, or that have a different rule for the keyspace.
+    /// The nodes that hold or sent data outside the allowed regions, or that disagree about which regions are allowed.
     at_fault: BTreeSet<String>,
 }
 

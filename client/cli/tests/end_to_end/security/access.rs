@@ -410,7 +410,7 @@ fn ca_replacement_takes_three_steps_and_adjacent_steps_trust_each_other() {
 }
 
 #[test]
-fn a_node_that_never_responded_does_not_count_as_confirming_a_change() {
+fn a_node_that_denies_the_user_before_and_after_a_change_has_not_confirmed_it() {
     let bank = Bank::secured();
     bank.apply("roles.admin = [{ may = [\"access\"], from = [\"de\", \"us\"] }, { may = [\"status\"] }]\nusers.shop.roles = [\"admin\"]");
     bank.ends("access token shop --user shop @de", 6, "fr: ACCESS_DENIED");

@@ -39,7 +39,7 @@ const KEYSPACES: &str = r#"keyspaces = [
 /// The cluster runs until this is dropped. The nodes in the home regions encrypt their stores.
 pub(crate) struct Bank {
     dir: TempDir,
-    /// The cluster's own loopback address, so that its ports are free even after a restart.
+    /// A random loopback address that only this cluster uses, so that no other test takes a node's ports while the node restarts.
     host: String,
     nodes: [Option<Child>; 3],
     /// Nodes that were started later, by name.

@@ -49,7 +49,7 @@ fn changes_respect_residency_and_erasure() {
 }
 
 #[test]
-fn a_waiting_call_returns_no_changes_after_its_permission_is_revoked() {
+fn a_waiting_change_stream_returns_nothing_after_its_permission_is_revoked() {
     let bank = Bank::secured();
     let rules = |may: &str| {
         format!(

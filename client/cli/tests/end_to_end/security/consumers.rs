@@ -1,4 +1,5 @@
-//! Named consumers and set overlaps follow the access, residency and encryption rules. A consumer also survives the loss of a region.
+//! Named consumers and overlap queries follow the access, residency and encryption rules. An *overlap query* counts the elements that
+//! two sets have in common. A consumer also survives the loss of a region.
 
 use std::time::{Duration, Instant};
 
@@ -85,7 +86,7 @@ fn a_consumer_respects_residency_and_encrypts_dead_letters_with_subject_keys() {
 }
 
 #[test]
-fn a_partner_sees_only_large_overlaps_and_a_worker_cannot_change_consumers() {
+fn an_overlap_grant_hides_small_counts_and_a_read_grant_cannot_change_consumers() {
     let bank = Bank::secured();
     let row = |key, n| json!({"keyspace": "audiences", "key": key, "op": "add", "element": format!("user {n}")});
     let sets = [

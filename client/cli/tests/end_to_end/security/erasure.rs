@@ -122,7 +122,7 @@ fn an_isolated_home_region_serves_the_subjects_that_it_knows() {
     bank.start(FR);
     bank.until("kv put patients ada Rome @fr", 0, "");
     bank.start_all();
-    // The overwritten value is readable only in the home regions, and only until the subject is erased.
+    // The conflict log shows the overwritten value only in the home regions, and only until the subject is erased.
     bank.until("conflicts list patients @de", 0, "ada");
     let lost = |node| bank.http(node, "POST /v1/admin/conflicts", None, r#"{"values":true}"#);
     assert!((lost(DE) + &lost(FR)).contains("Oslo"), "{}", lost(DE));
@@ -147,7 +147,7 @@ fn a_receipt_is_incomplete_until_every_home_region_has_confirmed() {
 }
 
 #[test]
-fn a_restore_copies_keys_from_the_right_cluster_and_never_overwrites_a_key() {
+fn a_restore_copies_encryption_keys_from_the_right_cluster_and_never_overwrites_one() {
     let (mut bank, new) = (Bank::plain("bank"), Bank::plain("new"));
     new.ok("kv put patients ada Bonn --level strong @de");
     bank.ok("kv put patients ada Lyon --level strong @de");

@@ -24,7 +24,8 @@ fn with_node(bank: &Bank, file: &str, region: &str, name: &str, number: usize) {
     bank.write("next.toml", &next);
 }
 
-/// Runs a command during continuous strong increments, and returns their number. The command and all increments must succeed.
+/// Runs a command while another thread keeps incrementing `counter` at level `strong`. Returns the number of increments. The command
+/// and all increments must succeed.
 fn under_load(bank: &Bank, counter: &str, line: &str) -> u64 {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -109,7 +110,7 @@ fn user_region_is_enforced_after_a_node_starts_without_its_configuration_file() 
     );
     let token = bank.token("shop");
 
-    // The node starts from its topology file, which does not have the region `ap`.
+    // Delete the node's stored configuration, so that it starts from its topology file. That file lacks the user's region, `ap`.
     bank.stop(DE);
     std::fs::remove_file(bank.path("de/configuration")).unwrap();
     bank.start(DE);
@@ -203,7 +204,7 @@ fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
     bank.until("admin evict-region us @de", 3, "has left the cluster");
     bank.kill_joined("ap");
     bank.until("kv get profiles ada --level strong @de", 0, "again");
-    // The removed region was not dead. When it returns, it learns of its removal.
+    // Restart the force-removed node. It learns of its removal, and rejects requests.
     bank.spawn(US);
     bank.until(
         "kv get profiles ada --level eventual @us HANSA_TIMEOUT=1s",
@@ -230,7 +231,7 @@ fn a_waiting_apply_reports_that_its_change_was_rolled_back() {
 }
 
 #[test]
-fn a_conditional_change_can_be_repeated_until_the_next_change() {
+fn apply_with_if_epoch_can_be_repeated_until_another_change_is_applied() {
     let bank = Bank::plain("repeated");
     bank.until("topology apply topology.toml", 0, "nothing to change");
     let change = "topology apply --set keyspaces.profiles.ttl=1h --if-epoch 1 --wait 1m";
@@ -298,7 +299,7 @@ fn the_suggested_fix_for_a_damaged_configuration_copy_works() {
 #[test]
 fn change_streams_advance_in_a_region_that_has_gained_a_node() {
     let mut bank = Bank::planned("readers", "off");
-    // With 16 shards, each node of `us` holds only a part of the keyspace and must gather the rest.
+    // With 16 shards, each node of `us` holds only some shards, and must fetch the changes of the others from its peer.
     let topology = bank.read("topology.toml").replace(
         r#""letters", type = "register", shards = 2"#,
         r#""letters", type = "register", shards = 16, replicas = 1"#,
@@ -313,7 +314,8 @@ fn change_streams_advance_in_a_region_that_has_gained_a_node() {
     bank.until(replay, 0, "marker");
     for level in ["stable", "eventual"] {
         let read = format!("changes letters --level {level} --cursor-file {level} --no-follow");
-        // `de` holds every shard, so its cursor contains the current rebalancing stage.
+        // Get the cursor from `de`, which holds every shard and therefore records the current rebalancing stage in the cursor. A node
+        // of `us` must then be able to continue from that cursor.
         bank.ok(&format!("{read} @de"));
         let key = format!("after-{level}");
         bank.ok(&format!("kv put letters {key} v @de"));

@@ -85,7 +85,7 @@ fn a_restricted_part_is_served_only_to_users_in_its_home_regions() {
         .map(rows),
         [4, 3, 1, 2]
     );
-    // One limit covers the keyspace and its part.
+    // `--limit` applies to the combined rows of `profiles` and its part `profiles-de`, which stores the keys that start with `de/`.
     for (options, count) in [("", "4"), (" --limit 3", "3"), (" --limit 2", "2")] {
         let counted = bank.ok(&format!("kv scan profiles --count{options} @de"));
         assert_eq!(counted.trim(), count);
@@ -124,7 +124,7 @@ fn a_restricted_part_is_served_only_to_users_in_its_home_regions() {
 }
 
 #[test]
-fn a_report_is_checked_without_the_cluster() {
+fn a_saved_residency_report_is_verified_without_the_cluster() {
     let mut bank = Bank::secured();
     bank.json("residency verify", "residency verify --report whole.json");
     bank.kill(US);

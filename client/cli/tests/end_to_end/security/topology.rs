@@ -1,4 +1,4 @@
-//! Showing, editing and applying a topology that uses all data protections.
+//! Showing, editing and applying a topology that has restricted and encrypted keyspaces.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use super::bank::{Bank, DE, FR, US, contents};
 #[test]
 fn plan_predicts_how_nodes_treat_a_topology_file() {
     let mut bank = Bank::planned("bank", "off");
-    // Stored data depends even on the order in which a keyspace lists its regions.
+    // Reverse the keyspaces' lists of regions. Stored data depends on that order, so `topology show` must preserve it.
     bank.write(
         "topology.toml",
         &bank
@@ -100,7 +100,8 @@ fn a_keyspace_added_online_survives_restarts_with_old_topology_files_or_empty_di
     bank.start_all();
     bank.until("kv get visits all --level eventual @us", 0, "5");
 
-    // Without its copy of the configuration, a node finds the new keyspaces in its store, and does not reuse their numbers.
+    // Stored data refers to keyspaces by number. A node that has lost its copy of the configuration finds the added keyspaces in its
+    // store, and rejects a topology file that would give one of their numbers to another keyspace.
     let first = bank.read("topology.toml");
     bank.stop(US);
     fs::remove_file(bank.path("us/configuration")).unwrap();
@@ -111,7 +112,8 @@ fn a_keyspace_added_online_survives_restarts_with_old_topology_files_or_empty_di
     bank.start_all();
     bank.write("topology.toml", &first);
 
-    // The node gets an empty disk, and a file that lists one of the new keyspaces at the position of the other.
+    // Restart `fr` with an empty disk and a topology file that lists `visits` but not `carts`. The file would give `visits` the wrong
+    // number, but the node must still serve the right data.
     bank.stop(FR);
     fs::remove_dir_all(bank.path("fr")).unwrap();
     let visits = "keyspaces = [\n  { name = \"visits\", type = \"counter\" },";
@@ -237,7 +239,8 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
     bank.ends(GET, 0, "7");
     bank.ok("topology drift topology.toml");
 
-    // A node that was down learns of the purge. A node with an empty disk gives the later keyspaces the same numbers as the others.
+    // Purge the keyspace while `us` is down, and create it again. Then restart `fr` with an empty disk: it must number the keyspaces as
+    // the other nodes do, although the purged keyspace is no longer in its topology file.
     bank.stop(US);
     let purge = "keyspace drop stock --purge --no-wait";
     bank.ends(purge, 0, "- the data of keyspaces.stock");

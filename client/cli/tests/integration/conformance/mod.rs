@@ -113,7 +113,7 @@ async fn connect(region: &str, url: &str) -> Client {
     client
 }
 
-/// One step, with its references resolved.
+/// One step of a test case, in which references to earlier results have been replaced by their values.
 #[derive(Clone)]
 struct Step {
     /// The step as written, for failure messages.
@@ -156,7 +156,7 @@ impl Step {
     }
 }
 
-/// A busy machine can make a node unavailable for a moment.
+/// Whether the call was not applied and may succeed if it is repeated. A busy machine can make a node unavailable for a moment.
 fn is_temporary(error: &Error) -> bool {
     error.applied() == Applied::No && Changes::goes_on_after(error)
 }

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use super::values::{Arguments, from_bytes};
 
-/// What a step runs on.
+/// The SDK object on which a step of a test case calls its operation.
 #[derive(Clone)]
 pub(super) enum Target {
     Client(Client),

@@ -7,7 +7,7 @@ use hansa_client::{Bytes, Etag};
 use serde_json::{Map, Value as Json, json};
 
 pub(super) fn from_bytes(data: &Bytes) -> Json {
-    // The string form of an etag is plain hexadecimal.
+    // `Etag` serves only as a hexadecimal encoder here.
     json!({"$hex": Etag(data.clone()).to_string()})
 }
 

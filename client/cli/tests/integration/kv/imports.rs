@@ -68,7 +68,7 @@ fn array_entries_are_reported_by_their_position() {
 const TABLE: &str = "id,name,price,note\n1,Anna,12.5,\"a, b\"\n2,\"say \"\"hi\"\"\",7,\n";
 
 #[test]
-fn a_table_imports_identically_from_every_file_variant() {
+fn a_table_imports_identically_from_every_csv_dialect_and_encoding() {
     let columns = ["--keyspace", "profiles", "--key", "id"];
     let wanted = imported(TABLE.as_bytes(), &columns);
     let value = json(wanted.lines().next().unwrap())["value"].clone();
@@ -454,7 +454,7 @@ fn a_write_interrupted_by_a_signal_is_reported_as_maybe_applied() {
 }
 
 #[test]
-fn a_stopped_import_prints_the_remaining_lines_as_an_option_value() {
+fn an_import_stops_reading_after_a_write_with_an_unknown_outcome() {
     let world = World::new();
     world.refuse("UNKNOWN_OUTCOME", Applied::Maybe);
     let lines = ["a", "b", "b", "b"].map(put).concat() + &put("c");

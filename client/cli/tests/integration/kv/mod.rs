@@ -356,7 +356,7 @@ fn the_command_suggested_after_an_error_works_as_printed() {
     says(&nobody(&mut hansa(folder.path())), program);
     let bin = Path::new(program).parent().unwrap();
     says(&nobody(hansa(folder.path()).env("PATH", bin)), "hansa");
-    // The target directory may be outside the repository.
+    // Inside the repository, the hint uses cargo. Skip this check if the target directory is elsewhere.
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = here.join("../..").canonicalize().unwrap();
     if bin.starts_with(root.join("target")) {
@@ -620,7 +620,7 @@ fn an_import_stops_at_the_first_invalid_line_and_reports_the_applied_lines() {
     );
 }
 
-/// A line that imports a write.
+/// One JSON line of an import file. `rest` has the fields that describe the write.
 fn line(keyspace: &str, key: &str, rest: &str) -> String {
     format!("{{\"keyspace\":\"{keyspace}\",\"key\":\"{key}\",{rest}}}\n")
 }
@@ -646,7 +646,7 @@ fn import_orders_writes_to_one_row_and_runs_other_rows_concurrently() {
     assert!(place("update") < place("delete"), "{commands:?}");
     assert_eq!(out(&world.run(&["kv", "get", "profiles", "k"])), "new");
 
-    // Lines that wait for a failed line are not written.
+    // If a write fails, the later lines for the same row are not sent.
     world.refuse("QUORUM_UNREACHABLE", Applied::No);
     let stopped = world.fed(&["kv", "import", "-"], lines[..3].concat().as_bytes());
     assert_eq!(code(&stopped), 3, "{}", err(&stopped));
@@ -789,7 +789,7 @@ fn a_failure_to_store_the_session_does_not_hide_the_outcome() {
 }
 
 #[test]
-fn status_and_link_commands_call_the_nodes() {
+fn status_cut_and_heal_commands_call_the_nodes() {
     let mut world = World::new();
     let status = world.run(&["status"]);
     assert_eq!(code(&status), 0, "{}", err(&status));

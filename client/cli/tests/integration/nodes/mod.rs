@@ -69,7 +69,7 @@ pub(crate) struct Running {
     served: JoinHandle<Result<(), ServeError>>,
 }
 
-/// Nodes that run in this process until it is dropped.
+/// A cluster whose nodes run in this process. Dropping the cluster stops them.
 pub(crate) struct Cluster {
     /// The client address of each node.
     pub(crate) endpoints: Vec<String>,

@@ -63,7 +63,7 @@ pub(crate) async fn take(worker: &mut Consumer, count: usize) -> Vec<Delivery> {
     done
 }
 
-/// The number of nodes that hold slices, and the number of dead letters.
+/// Reads the saved state of the first consumer. Returns the number of nodes that hold its slices, and its number of dead letters.
 async fn saved(client: &Client) -> (usize, u64) {
     let slices = client.consumers().await.unwrap().remove(0).slices;
     let nodes: BTreeSet<_> = slices.iter().map(|it| &it.node).collect();
@@ -357,8 +357,8 @@ async fn maybe<T>(random: &mut StdRng, future: impl Future<Output = T>) -> Optio
     }
 }
 
-/// Each change gets one delivery attempt and ten minutes to be acknowledged. A lost reply or acknowledgment would therefore block
-/// all later changes of its key.
+/// Each change gets one delivery attempt and ten minutes to be acknowledged. If dropping a future lost a delivery or an acknowledgment,
+/// all later changes of that key would be blocked, and the test would time out.
 #[test]
 fn consumer_calls_can_be_dropped_at_random_points() {
     const KEYS: usize = 5;

@@ -1,4 +1,4 @@
-//! Streams of real nodes, followed by the binary and by the SDK.
+//! Change streams of real nodes, read through the binary and the SDK.
 
 mod cache;
 mod changes;

@@ -2,7 +2,8 @@
 
 use hansa_client::admin::KeyspaceInfo;
 
-/// If concurrent writes overwrite at least this fraction of all writes, avoiding the conflicts is worth a round trip.
+/// If concurrent writes overwrite at least this fraction of all writes, the advice is `strong`: avoiding the lost updates is then worth
+/// a round trip between regions.
 const LOST_MAX: f64 = 0.01;
 
 /// The usage of a keyspace since the nodes started.
@@ -33,7 +34,7 @@ pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
     if keyspace.r#type == "bundle" {
         return advice("strong", "bundles can be written only at the strong level");
     }
-    // Only registers can lose updates, and a map can have register fields.
+    // Only registers, including the register fields of a map, can lose updates. All other types merge concurrent updates.
     if !matches!(keyspace.r#type.as_str(), "register" | "map") {
         return advice(
             "eventual",

@@ -80,7 +80,8 @@ pub(super) async fn run(
 /// The argument that selects the level from the topology file.
 const TOPOLOGY: &str = "topology";
 
-/// Tries each node in turn until one reaches the configuration voters, which may be in another region.
+/// Sets the keyspace's default level, and returns the new version of the default levels. The change needs a quorum, so the nodes are
+/// tried in turn until one can reach that quorum.
 async fn choose(
     reach: &ConnectionOptions,
     keyspace: &str,
@@ -133,7 +134,7 @@ async fn in_force(reach: &ConnectionOptions, version: u64) -> RolloutStatus {
 }
 
 struct Change<'a> {
-    /// The option that selects the same cluster in a suggested command.
+    /// The `--endpoint` option to append to a suggested command, so that it reaches the same cluster. Empty for the default endpoints.
     at: String,
     found: &'a KeyspaceInfo,
     /// The default level after the change.

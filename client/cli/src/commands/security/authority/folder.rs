@@ -101,9 +101,10 @@ impl Authority {
         held(&self.dir)?.into_iter().map(renew).collect()
     }
 
-    /// Performs the next of the three steps that replace the CA. Returns the names of the reissued certificates, and instructions
-    /// for the operator. Two nodes trust each other as long as their certificate files are at most one step apart. If a step is
-    /// interrupted, the next call repeats it.
+    /// Performs the next of the three steps that replace the CA. Returns the names of the reissued certificates, and instructions for
+    /// the operator. The steps are to trust the new CA as well, to reissue all certificates with it, and to stop trusting the old CA.
+    /// Two nodes trust each other as long as their certificate files are at most one step apart. If a step is interrupted, the next
+    /// call repeats it.
     pub(crate) fn replace(&self) -> Result<(Vec<String>, &'static str), Failure> {
         let (believed, key) = (self.dir.join(CA), key_place(&self.dir)?);
         // `next` holds the key and certificate of the new CA. The first certificate in `ca.crt` belongs to the CA that signs.

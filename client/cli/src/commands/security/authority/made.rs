@@ -8,7 +8,7 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 
-/// The lifetime of a CA, in days.
+/// The lifetime of a certificate authority (CA), in days.
 pub(crate) const AUTHORITY_DAYS: u32 = 3650;
 /// The lifetime of a node's certificate, in days.
 pub(crate) const NODE_DAYS: u32 = 730;
@@ -63,7 +63,7 @@ impl Names {
     }
 }
 
-/// The parameters of a cluster's CA. The CA's name includes the cluster ID.
+/// The certificate parameters of a cluster's CA. The CA's name includes the cluster ID.
 pub(crate) fn authority(cluster: &str) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(Vec::new())?;
     params
