@@ -14,11 +14,11 @@
 //! * The *moment* is a time at which the session saw that a value had expired. The next replica evaluates expiry at
 //!   that time or later, so the value does not reappear. The moment is kept only while it is later than all regions'
 //!   values.
-//! * The *stage* ([`Context::stage`]) is the newest rebalancing stage known to a node that served the session. A node
-//!   that has not reached that stage may not know all writers, so it holds the request.
-//! * The *loss mark* is the end of the newest [gap](crate::gap) against which the session has been checked. A region's
-//!   value can pass a gap before any node that serves the session knows of that gap, so the value alone does not show
-//!   whether the session has seen a lost write. Two tokens merge to the lower mark.
+//! * The *stage* ([`Context::stage`]) is the newest rebalancing stage known to a node that served the session. A node that has not
+//!   reached that stage may not know all nodes that write to the shard, so it delays the request.
+//! * The *loss mark* is the end of the newest [gap](crate::gap) against which the session has been checked. A gap is a time range in
+//!   which a region may have lost acknowledged writes. A region's value can advance past a gap before any node that serves the session
+//!   knows of that gap, so the value alone does not show whether the session has seen a lost write. Two tokens merge to the lower mark.
 //!
 //! # Token format
 //!
@@ -61,13 +61,13 @@ const UNSTAGED: u8 = 1;
 pub struct Context {
     /// An absent region counts as zero.
     regions: ClockMap<RegionId>,
-    /// A time at which the session saw that a value had expired. Zero unless it is above every region's value, because the
-    /// timestamp of a write is also known to have passed.
+    /// A time at which the session saw that a value had expired. It is zero unless it is above every region's value. An earlier moment is
+    /// redundant, because expiry is also evaluated no earlier than the newest region value.
     moment: Hlc,
     /// The rebalancing stage. Tokens and cursors contain it, but the [`Encode`] form does not: released versions reject a record
     /// with an additional field. A message between nodes that needs the stage must carry it in a separate field.
     stage: u64,
-    /// The loss mark. Only the token of a reply has one, and the [`Encode`] form omits it.
+    /// The loss mark. A node sets it in the context of a reply. Tokens contain it, but the [`Encode`] form does not.
     loss_mark: Option<Hlc>,
 }
 
@@ -233,8 +233,8 @@ impl SessionToken {
         // `newest` is the context's moment if that is above all regions' values.
         let newest = context.newest();
         let latest = context.iter().map(|(_, hlc)| hlc).max();
-        // With the maximum number of regions, a token has no space for a separate moment. Raising a region's value instead is safe,
-        // because it can only cause a wait.
+        // With the maximum number of regions, a token has no space for a separate moment. The highest region value is raised to the
+        // moment instead. This is safe, because a value that is too high can only make a replica wait longer.
         let full = context.regions.len() == REGIONS_MAX;
         let mut out = Encoder::default();
         let bit = |(region, _): (RegionId, Hlc)| 1u64.checked_shl(region.0.into());
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_keeps_its_expiry_moment_until_a_region_passes_it_and_stays_within_its_size_limit() {
+    fn a_token_keeps_its_expiry_time_until_a_region_timestamp_reaches_it_and_stays_small() {
         let mut context = Context::of(RegionId(0), Hlc(5));
         context.pass(Hlc(4));
         assert_eq!(context, Context::of(RegionId(0), Hlc(5)));

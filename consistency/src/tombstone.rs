@@ -1,4 +1,8 @@
 //! The messages of tombstone collection. `replica/maintenance/tombstones.rs` explains the protocol.
+//!
+//! One replica, the *leader*, takes all replicas of a shard through three steps. They *agree* that they have the same tombstones,
+//! *retire* those rows, and then remove them. Retiring a row marks it as ready for removal and drops its *slot*, the Paxos acceptor state
+//! of the row.
 
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
@@ -21,7 +25,8 @@ pub struct Tombstone {
 pub enum Step {
     /// Report whether the tombstones match the local rows, and report the position in every log.
     Agree,
-    /// After applying the listed log entries, replace the slots with a watermark and retire the rows.
+    /// Retire the rows, once the log entries up to `Collect::logged` are applied. A watermark that rejects all older ballots replaces the
+    /// rows' slots.
     Retire,
     /// Remove the rows, which all replicas have retired.
     Forget,
@@ -36,14 +41,15 @@ pub struct Collect {
     pub round: u64,
     /// The requested step.
     pub step: Step,
-    /// The leader's timestamp at the start of the collection. A replica has applied every write up to this time once it has advanced
-    /// its clock to this time and has applied the entries logged by then.
+    /// The leader's timestamp at the start of the collection. A replica that retires the rows records this time as the time up to which
+    /// it has retired tombstones.
     pub moment: Hlc,
     /// The deleted rows.
     pub rows: Vec<Tombstone>,
     /// The highest ballot that any replica had promised for one of the rows. Set from [`Step::Retire`] on.
     pub promised: Ballot,
-    /// The replicas that are excluded because their region was evicted. A replica that disagrees with this list does not respond.
+    /// The replicas that are excluded because their region was evicted. A replica that would exclude a different set of replicas does not
+    /// respond.
     pub without: Vec<NodeId>,
     /// A position in each log. In [`Step::Agree`], it is the leader's applied position at the start of the collection. In later steps,
     /// it is the highest position that any replica had logged when all replicas agreed. The leader repeats the request to a replica

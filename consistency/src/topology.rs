@@ -68,7 +68,7 @@ pub enum Mixing {
 pub struct Keyspace {
     /// The type of the keyspace's rows.
     pub value_type: ValueType,
-    /// The regions that hold the keyspace, in order. Empty once the keyspace is purged.
+    /// The regions that hold the keyspace, in order. Empty once the keyspace is *purged*, which deletes its data from all nodes.
     pub regions: Vec<RegionId>,
     /// The number of replicas of each shard in each region. A region with fewer nodes has one replica on each node.
     pub replicas: u16,
@@ -111,11 +111,12 @@ pub struct Topology {
     /// [`KeyspaceId::SYSTEM`], if the cluster has one. Its only shard has the same replicas as the first shard of the
     /// first keyspace.
     pub system: Option<Keyspace>,
-    /// Nodes that have left or are leaving, with their regions. Rows and logs still name them, so a number stays in its region.
+    /// Nodes that have left or are leaving, with their regions. Rows and logs still refer to these nodes by number, so a node number
+    /// always belongs to the same region.
     ///
-    /// From format 3 on, a later topology may give such a number to a new node. The proposer must ensure that the
-    /// former node was not force-removed, that every member knows a configuration without the former node, and that the
-    /// former node can no longer connect.
+    /// From format 3 on, a later topology may give such a number to a new node. The node that proposes that topology must ensure that the
+    /// former node was not force-removed, that every member knows a configuration without the former node, and that the former node can
+    /// no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
     /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,
@@ -183,7 +184,8 @@ impl Topology {
 
     /// The replicas of a shard, by region.
     pub fn replicas(&self, shard: ShardId) -> BTreeMap<RegionId, Vec<NodeId>> {
-        // The system shard shares the voters of another shard, so it never makes a node depend on an additional peer.
+        // Place the shard of the system keyspace like the first shard of the first keyspace, so that it never makes a node depend on an
+        // additional peer.
         let shard = match shard.keyspace {
             KeyspaceId::SYSTEM => ShardId {
                 keyspace: KeyspaceId(0),

@@ -8,7 +8,7 @@
 //! | `event.rs`, `effect.rs`, `task.rs` | The inputs and outputs of a step |
 //! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
-//! | `request_ids.rs` | Sending the request IDs of strong values as differences |
+//! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.

@@ -14,9 +14,12 @@
 //! | Set element | The newest live add per origin, and the removed adds. A concurrent add wins. Built on `crdts::VClock`. |
 //! | Siblings | Every value that no later write has replaced. |
 //!
-//! An [`Actor`] is a writer with its own totals. Each origin (the writer of a log) is an actor, and all strong
-//! operations share one reserved actor. For example, if actor A has added 5 and actor B has added 3, merging A's new
-//! total of 7 gives the value 10, no matter how often it is merged.
+//! An [`Actor`] is a writer with its own totals. Each origin (the writer of a log) is an actor, and all strong operations share one
+//! reserved actor. For example, if actor A has added 5 and actor B has added 3, merging A's new total of 7 gives the value 10, no matter
+//! how often it is merged.
+//!
+//! A *dot* is the ID of a log entry: its origin and its sequence number. A row's *strong version* is the number of strong writes to it.
+//! An add of a set element is *live* until a remove cancels it.
 //!
 //! # Reading order
 //!
@@ -290,8 +293,8 @@ impl State {
         }
     }
 
-    /// A digest of the canonical encoding. It omits a set element's removed adds and a counter's updates from before its last run (see
-    /// `value/expiring/counter.rs`), because a replica that has collected the row's tombstone no longer has them.
+    /// A digest of the canonical encoding. It omits a set element's removed adds, and a counter's updates that expired before its current
+    /// updates began (see `value/expiring/counter.rs`). A replica that has collected the row's tombstone no longer has them.
     pub fn digest(&self) -> u128 {
         let live = match self {
             State::Element(element) => State::Element(element.live()).to_record(),
@@ -334,7 +337,7 @@ impl State {
         }
     }
 
-    /// Whether this is a counter that holds a reset, which requires stored format 3.
+    /// Whether this is a counter with a *reset*, the record of the totals that deletes have observed. A reset requires stored format 3.
     pub(crate) fn has_reset(&self) -> bool {
         matches!(self, State::Counter(counter) if counter.has_reset())
     }
@@ -344,7 +347,8 @@ impl State {
         match self {
             State::Register(_) | State::Element(_) => true,
             State::Counter(counter) => counter.is_collectable(),
-            // Siblings must remember replaced values for as long as a client may write with an old context.
+            // A `multi` row is never collected, because it must remember which values were replaced for as long as a client may write
+            // with the context of an old read.
             State::Distinct(_) | State::Quota(_) | State::Siblings(_) => false,
         }
     }
@@ -413,8 +417,8 @@ impl Element {
         }
     }
 
-    /// The change for a strong add after the element has reached the highest strong version. The add gets a dot from a log that no node
-    /// writes, because a dot has a 64-bit sequence number.
+    /// The change for a strong add after the element has reached the highest strong version. The 32-bit strong version can no longer
+    /// identify the add. The add instead gets a dot, which has a 64-bit sequence number, under an origin that no node uses.
     pub(crate) fn added_after_last_version(&self) -> Element {
         let origin = Ballot::ZERO.origin;
         let seq = self.adds.get(&origin).max(self.removed.get(&origin));

@@ -1,6 +1,6 @@
 //! Identifiers of writers and writes, and the order that decides which write wins.
 //!
-//! * An [`Origin`] is one incarnation of a node. It is the only writer of its logs.
+//! * An [`Origin`] is a node in one *incarnation*, which lasts until the node may have lost data. It is the only writer of its logs.
 //! * A [`Dot`] identifies a log entry within a shard by its origin and sequence number (Almeida et al., 2014).
 //! * A [`Ballot`] identifies one attempt to choose a strong value (CASPaxos, Rystsov 2018).
 //! * A [`Stamp`] orders the writes to a register. It compares the number of strong writes seen before it compares
@@ -52,7 +52,8 @@ impl Ballot {
         },
     };
 
-    /// The same proposer's next ballot. The proposer ticks its clock twice in one step, so that neither ballot is issued again.
+    /// The same proposer's next ballot. Ballot numbers are clock values, and a proposer takes two consecutive values for each new ballot,
+    /// so it never issues this number for another attempt.
     pub fn following(self) -> Ballot {
         Ballot {
             n: self.n + 1,
@@ -159,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ordered_bytes_keep_the_order(a in stamps(), b in stamps()) {
+        fn encoded_stamps_sort_in_the_same_order_as_the_stamps(a in stamps(), b in stamps()) {
             prop_assert_eq!(a.ordered_bytes().cmp(&b.ordered_bytes()), a.cmp(&b));
         }
     }

@@ -59,7 +59,7 @@ pub(crate) struct Access {
 enum KnownRules {
     /// The node does not know whether rules exist: its data directory is new, or it has never needed them.
     Nothing,
-    /// Rules exist, but the node lacks them: its copy is unreadable, or only a peer has them.
+    /// Rules exist, but the node lacks them: its copy is unreadable, or it has learned that a peer has rules.
     Missed,
     /// The rules are known. Version 0 means that the cluster has none.
     Rules(Arc<Users>),
@@ -160,7 +160,8 @@ impl Access {
         confirmed.map(|at| now.saturating_sub(at))
     }
 
-    /// Whether the rules are due for confirmation by a majority. Only users with the setting `offline` require this.
+    /// Whether the rules are due for confirmation by a majority. Confirmation is needed only if some user has an `offline` limit, the
+    /// longest time for which unconfirmed rules may admit that user.
     pub(crate) fn needs_confirmation(&self, now: Duration) -> bool {
         let every = self.users().and_then(|it| it.shortest_offline);
         let every = every.map(|offline| CONFIRM_EVERY.min(offline / 10));
@@ -181,7 +182,7 @@ impl Access {
     /// # Errors
     /// If the rules cannot be saved. They are still in effect, and the next call tries again.
     pub(crate) fn take(&self, rules: &Rules) -> io::Result<()> {
-        // The version stays valid even if another thread panicked.
+        // Ignore a poisoned lock, because the saved version number stays valid even if another thread panicked.
         let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(rules.version) > self.version() {
             let users = Users::of(rules.clone());

@@ -1,4 +1,4 @@
-//! The audit log: a tamper-evident record of the actions of each user. A node writes it if it has certificates. It
+//! The audit log: a tamper-evident record of the actions of each user. A node writes the log only if it runs with certificates. The log
 //! contains no keys or values.
 //!
 //! Requests are counted and the counts are written periodically, so the log grows with the number of users and not with load. An
@@ -48,7 +48,7 @@ pub(crate) struct Call {
     pub(crate) from: RegionId,
     pub(crate) did: &'static str,
     pub(crate) keyspace: Option<KeyspaceId>,
-    /// `ok`, `begun`, or the reason of an error.
+    /// `ok`, the reason for an error, or `begun` for the line that is written before an operator's change.
     pub(crate) outcome: &'static str,
 }
 

@@ -1,4 +1,7 @@
-//! The messages with which the replicas of a region decide their next roster.
+//! The Paxos messages with which the replicas of a region decide their next roster.
+//!
+//! A *roster* lists the replicas that may write, and the positions at which closed logs end (see `roster.rs`). A *term* is one period in
+//! which a replica may write. To *fence* a replica is to reject its log entries from then on.
 //!
 //! The messages use the storage encoding, so a node can store and relay a roster unchanged.
 
@@ -11,7 +14,7 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::version::{Ballot, Origin, Seq};
 
-/// Entries of a log that is about to end, whether or not they are committed.
+/// The last entries of a log that is being closed, whether or not they are committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tail {
     /// The shard.
@@ -76,7 +79,7 @@ pub enum Decree {
         /// The newest roster that the sender knows to be chosen.
         known: Arc<Roster>,
     },
-    /// Requests the entries that the sender lacks up to the ends of these logs.
+    /// Requests the entries between the sender's position in each of these logs and the end of that log.
     Lacks {
         /// The sender's positions in the logs.
         held: Ends,
@@ -86,7 +89,7 @@ pub enum Decree {
         /// The entries of each log.
         tails: Vec<Tail>,
     },
-    /// The sender rejects the receiver's entries of this term.
+    /// The sender has fenced the receiver, and rejects the entries that the receiver wrote in this term.
     Fenced {
         /// The shard of the rejected entries.
         shard: ShardId,

@@ -45,7 +45,7 @@ fn roster_with_the_maximum_number_of_ended_logs_fits_in_a_message() {
 }
 
 #[test]
-fn term_ends_when_its_node_is_closed_or_reopened() {
+fn write_term_of_a_node_ends_when_the_roster_closes_its_logs_or_starts_its_next_term() {
     let first = Roster::first(nodes(3));
     assert!(!first.has_ended(X, 0));
     let closed = first.closing(X, ends(1, 5));
@@ -66,7 +66,7 @@ fn recorded_log_end_never_changes() {
 }
 
 #[test]
-fn roster_keeps_a_majority_of_replicas_open() {
+fn roster_always_allows_a_majority_of_replicas_to_write() {
     for (count, closable) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
         let mut roster = Roster::first(nodes(count));
         let mut closed = 0;
@@ -105,7 +105,8 @@ fn acceptor_rejects_lower_ballots_and_the_fenced_node_after_a_promise() {
     assert_eq!(acceptor.prepare(ballot(3), 2, None, &known), nack);
     let next = Arc::new(known.closing(X, Ends::new()));
     assert!(acceptor.accept(ballot(1), &next, &known).is_err());
-    // A fence outlives the attempt that requested it, so the node must start a new term.
+    // The acceptor keeps rejecting X's entries of term 0, although the proposal to close X's logs failed. X can write again only in a new
+    // term.
     let begun = known.opening(X, ends(1, 1));
     acceptor.learn(&begun);
     assert!(acceptor.takes(X, 1, &begun) && acceptor.refuses(X, 0));

@@ -1,4 +1,6 @@
-//! Decoding: from the symbols of a difference to its items.
+//! Decodes the items in which two sets differ from the difference of their symbols.
+//!
+//! An *item* is the hash of one row in one state, and a *symbol* is the sum of some items of a set. `sketch.rs` explains the method.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -97,7 +99,7 @@ impl Difference {
         }
         for symbol in symbols.symbols() {
             self.take(*symbol)?;
-            // Every item is in the first symbol.
+            // The first symbol contains every item, so it is empty once all items are decoded.
             if self.undecoded == 0 && self.symbols[0] == Symbol::default() {
                 return self.differing().map(Some);
             }
@@ -170,7 +172,7 @@ impl Difference {
         Ok(())
     }
 
-    /// The decoded items, without the false items that canceled out.
+    /// The decoded items. An item that was decoded by mistake was later decoded again with the opposite sign, and is omitted.
     fn differing(&mut self) -> Result<Differing, Undecodable> {
         self.found.sort_unstable_by_key(|found| found.item);
         let mut differing = Differing::default();

@@ -1,4 +1,6 @@
 //! Items: the hash that represents a row in a sketch, and the indexes of the symbols that include it.
+//!
+//! A *sketch* is a compact summary of a set of rows. It consists of *symbols*, each of which is the sum of some items (see `sketch.rs`).
 
 use std::fmt;
 
@@ -70,11 +72,11 @@ pub struct RowHash {
 }
 
 impl RowHash {
-    /// The item for one state of the row. The bytes in `state` must identify the state exactly, as do a register's
-    /// stamp ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)) and the etag of any state.
+    /// The item for one state of the row. The bytes in `state` must identify the state exactly. Examples are a register's stamp
+    /// ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)) and the etag of any state.
     pub fn item(self, state: &[u8]) -> Item {
-        // The state's hash includes the row's hash. Otherwise, the rows that one entry wrote would all change by the
-        // same bits, and their changes would cancel out.
+        // The state's hash includes the row's hash. Otherwise, the items of all rows that one log entry wrote would change by the same
+        // bits, and those changes would cancel out in a symbol's XOR sum.
         let state = self.secret.hash(self.hash, state);
         let upper = |hash: u64| u128::from(hash >> (u64::BITS - HALF_BITS));
         Item::named((upper(self.hash) << HALF_BITS) | upper(state))
@@ -136,7 +138,7 @@ impl Item {
         (self.0 >> CHECK_BITS) as u64 & ((1 << HALF_BITS) - 1)
     }
 
-    /// The item's contribution to the total of a set.
+    /// The hash that the item adds to `Symbols::total`, the checksum of a whole set.
     pub(super) fn summand(self) -> u64 {
         mixed(self.folded())
     }

@@ -1,4 +1,7 @@
 //! Coded symbols: updating, adding, subtracting and encoding them.
+//!
+//! An *item* is the hash of one row in one state, and a *symbol* is the sum of some items of a set. Each set defines an endless *stream*
+//! of symbols, of which replicas compute and exchange only the beginning (see `sketch.rs`).
 
 use std::ops::Range;
 
@@ -8,7 +11,7 @@ use crate::limits::{SKETCH_KEPT_SYMBOLS, SKETCH_MESSAGE_SYMBOLS_MAX, SKETCH_SYMB
 
 /// The size of an encoded symbol in bytes: the sum and the count.
 const SYMBOL_BYTES: usize = 17;
-/// The factor by which each pass over all items extends the stream.
+/// The factor by which the number of symbols grows each time that all items are scanned to compute more symbols.
 const PASS_TIMES: u32 = 4;
 
 /// The sum of some items of a set.
@@ -18,9 +21,9 @@ pub(super) struct Symbol {
     sum: u128,
     /// The number of items, modulo 256. In a difference, the number of remote items minus the number of local items.
     ///
-    /// The count shows whether the symbol may hold a single item, and from which side. Eight bits are enough for that, and take one
-    /// byte on the wire. Sending the deviation from the expected count instead would take two bytes in the first symbols of a large
-    /// set.
+    /// The count shows whether the symbol may hold a single item, and from which side. Eight bits are enough for that, and take one byte
+    /// on the wire. The alternative is to send the full count as its deviation from the expected count, which would take two bytes in the
+    /// first symbols of a large set.
     count: u8,
 }
 

@@ -4,11 +4,11 @@
 //! and the next zone starts where the numbers descend. For example, `[4, 5, 2, 0, 1, 3]` has the zones `[4, 5]`, `[2]`
 //! and `[0, 1, 3]`. [`Topology::set_zones`] produces this order. The caller keeps the names of the zones.
 //!
-//! A region without zones lists its nodes in ascending order, so it is a single zone. Two regions have equal lists only
-//! if they have the same nodes in the same zones, so a change of zones is a move like any other change of the list.
+//! A region without zones lists its nodes in ascending order, so it is a single zone. Two regions have equal lists only if they have the
+//! same nodes in the same zones, so a change of zones starts a rebalancing like any other change of the list.
 //!
-//! Versions before stored format 3 ignore the order, and would compute other replicas. A cluster therefore accepts its
-//! first zones only when it writes format 3.
+//! Versions before stored format 3 ignore the order, and would compute other replicas. A cluster therefore accepts a topology with zones
+//! only after it has switched to format 3.
 
 use std::cmp::Reverse;
 

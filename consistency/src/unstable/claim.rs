@@ -1,8 +1,11 @@
 //! Classifies each peer message by the state that must be durable before the message leaves.
 //!
-//! The replica in memory is ahead of the disk by the batches in flight. A message built from memory can therefore
-//! *claim* state that a crash would lose, even if its own step wrote nothing and read no pending write.
-//! `claim/kinds.rs` tests the classification.
+//! The replica in memory is ahead of the disk by the *pending* writes, which are not synced yet. A message built from memory can
+//! therefore *claim* state that a crash would lose, even if the *step* (the handling of one event) that produced it wrote nothing and
+//! read no pending write.
+//!
+//! `durability.rs` applies the classification, and explains the store sequence and the sequence file. `claim/kinds.rs` tests the
+//! classification.
 
 use crate::message::Transfer;
 use crate::request::Level;
@@ -15,7 +18,8 @@ pub(super) enum Claim {
     /// Nothing. The message is a request, or reports only durable records. If a crash makes the node forget a
     /// request, the answer is merely wasted.
     Nothing,
-    /// The upper bound of the clock, so that the node cannot reuse the message's ballot after a crash.
+    /// The stored upper bound of the clock. Ballots are clock values, so this bound keeps the node from reusing the message's ballot
+    /// after a crash.
     Clock,
     /// The writes of all earlier steps, because the message describes the replica's state in memory.
     Stored,
@@ -31,10 +35,10 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Forward { .. }
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
-        // This step read the conflicting ballot from the store.
+        // A `Nack` reports only a promised ballot that its step read from the store, so that ballot is already durable.
         | Message::Nack { .. } => Claim::Nothing,
-        // These messages name the write that they depend on, and leave early once that write is durable. Otherwise they wait for all
-        // earlier writes.
+        // These messages wait for all earlier writes, unless `durability.rs` releases them sooner. It does so once the write that their
+        // envelope names as their dependency is durable.
         Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Claim::Stored,
         // A relayed message depends only on the store of its original sender.
         Message::Relayed(_) => Claim::Nothing,
@@ -47,19 +51,21 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Repair(_)
         | Message::Collect(_)
         | Message::StaleEpoch { .. }
-        // The ballot was chosen by votes that were durable before they were counted.
+        // `Combined` reports a chosen value, but is not itself a vote. The votes that chose the value were durable before they were
+        // counted.
         | Message::Combined { .. }
-        // A node that receives one of these concludes that this node's store is not empty.
+        // The receiver of a startup message concludes that this node's store is not empty, so the store must be durable first.
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
-        // After a data loss, a fetch carries a ballot and an epoch.
+        // A node that is recovering lost data sends a new ballot and a new shard epoch in these requests, and must not reuse them after a
+        // crash.
         Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Claim::Clock,
         Message::History(History::Request(..)) => Claim::Nothing,
         Message::Seal(word) if !word.is_vote() => Claim::Stored,
         Message::Chain(word) if !word.is_vote() => Claim::Stored,
         Message::Forwarded { result, .. } => outcome(result),
-        // The node must not reuse the batch's number after a crash.
+        // The number of this batch of strong operations is a clock value, which the node must not reuse after a crash.
         Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
         Message::Heartbeat(_)
         | Message::Roster(_)

@@ -98,7 +98,7 @@ impl Clear {
         })
     }
 
-    /// Sets the page size and the rules, for tests.
+    /// Sets the page size and the enabled mutants (deliberate bugs), for tests.
     #[must_use]
     pub fn with_test_settings(self, page_rows: usize, rules: Rules) -> Clear {
         Clear {

@@ -1,15 +1,20 @@
 //! The rules that decide when a message or a reply may leave a node. The node's driver and the simulator both run them.
 //!
-//! The caller combines the writes of several steps into one *batch* with one sync. A write that is not durable yet is *pending*. The
-//! replica in memory is ahead of the disk, so by default a message or a reply waits in the open batch, and leaves when that batch is
-//! durable. A vote also waits until the *sequence file* has reached the batch's store sequence ([`BatchSequence`]).
+//! A *step* is the handling of one event. The caller combines the writes of several steps into one *batch* with one sync. A write that is
+//! not durable yet is *pending*. The replica in memory is ahead of the disk, so by default a message or a reply waits in the open batch,
+//! and leaves when that batch is durable.
 //!
-//! There are four exceptions ([`EarlyRelease`]). All are optional, so a caller that holds back everything is also correct.
+//! The *store sequence* is a counter that increases as the node writes. The *sequence file* holds a copy of it outside the store, which
+//! reveals a store that has lost its newest writes. A vote also waits until the sequence file has reached the batch's store sequence
+//! ([`BatchSequence`]).
+//!
+//! In four cases, a message or a reply may *leave early*, before the open batch is durable ([`EarlyRelease`]). All are optional, so a
+//! caller that holds back everything is also correct.
 //!
 //! - A reply leaves early if the core marks it as not needing to wait, and its step read no pending write.
 //! - A message or a reply leaves early if its step wrote nothing and read no pending write, and the state that it reports is durable.
 //!   `claim.rs` defines that state for each message.
-//! - A message of the strong register names the newest write that it depends on. It leaves early, whatever its step wrote, if the
+//! - A Paxos message of a strong operation names the newest write that it depends on. It leaves early, whatever its step wrote, if the
 //!   sequence file has reached that write.
 //! - A relayed message leaves immediately, because it depends only on the store of its original sender.
 

@@ -1,4 +1,5 @@
-//! The outputs of a step. The caller executes them in order, and holds back messages and replies as `durability.rs` requires.
+//! The outputs of a *step*, in which a replica handles one event. The caller (the *driver*) executes them in order, and holds back
+//! messages and replies as `durability.rs` requires. That file also explains the store sequence and the sequence file.
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ pub enum Effect {
     StoreSequence {
         /// The sequence.
         sequence: u64,
-        /// Whether this step counted one of this node's votes that the same step wrote. If so, the sequence must be synced before any
-        /// message or reply of this step leaves the node.
+        /// Whether this step both wrote a vote of this node and counted that vote toward a quorum. If so, the sequence must be synced
+        /// before any message or reply of this step leaves the node.
         counted: bool,
     },
     /// Send a message to a peer. The driver may drop it if the link is down. A message to this node returns as an
@@ -38,15 +39,15 @@ pub enum Effect {
         id: OpId,
         /// The outcome.
         result: Result<Reply, Refusal>,
-        /// Whether the reply must wait until earlier writes are durable. It is false for a read that depends on no log
-        /// entry and no vote of its own step. Such a reply must still wait if the step read a pending row.
+        /// Whether the reply must wait until earlier writes are durable. It is false for a read that depends on no log entry and no vote
+        /// of its own step. Such a reply must still wait if the step read a row whose latest write is not durable yet.
         waits: bool,
     },
     /// Allows the store to drop the entries of this log up to `upto`. Once this step's writes are durable, the core never reads those
     /// entries again. The store may drop them at any time, or keep them. The effect is repeated after every startup.
     ///
-    /// A later effect for the same log replaces an earlier one. When a shard leaves the node, `upto` is 0, because the
-    /// shard may return with its history.
+    /// A later effect for the same log replaces an earlier one. When a shard leaves the node, an effect with `upto` 0 withdraws the
+    /// permission. If the shard returns, the store must keep the change history that is copied with it.
     Dispensable {
         /// The shard.
         shard: ShardId,
@@ -58,13 +59,14 @@ pub enum Effect {
     /// The whole store is outdated, because the region was evicted. The effect is repeated with each heartbeat until
     /// the replica is reopened.
     ///
-    /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only
-    /// the records in [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old
-    /// store's writes since `known`, and then send [`LateMerged`](crate::unstable::Event::LateMerged).
+    /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only the records in
+    /// [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old store's writes that are newer than the
+    /// eviction's `known` time, and then send [`LateMerged`](crate::unstable::Event::LateMerged).
     Outdated(Eviction),
     /// Send [`crate::unstable::Event::Tick`] at this monotonic time or earlier. Replaces any earlier wake-up time.
     Wake(Duration),
-    /// Send [`Event::Task`](super::Event::Task) soon. A timer that scans the store is due, and would delay this step.
+    /// Send [`Event::Task`](super::Event::Task) soon. The task is background work that is due and that scans the store. Running it within
+    /// this step would delay the step.
     Task(BackgroundTask),
     /// Count a rare event under this name. A note never contains keys or values.
     Note(Note),

@@ -1,4 +1,5 @@
-//! The inputs of a step: client requests, peer messages, link changes, timer ticks and operator commands.
+//! The events that a replica handles, one in each *step*: client requests, peer messages, link changes, timer ticks and operator
+//! commands.
 
 use std::sync::Arc;
 
@@ -26,8 +27,7 @@ pub enum Event {
         /// The ID of the request.
         id: OpId,
     },
-    /// A message arrived from a peer. A node also sends its own votes to itself, and receives them once they are
-    /// durable.
+    /// A message arrived from a peer. A node also sends its own votes to itself, and receives each vote once it is durable.
     Received(Envelope),
     /// A connection to a peer was established.
     LinkUp(NodeId),
@@ -35,10 +35,11 @@ pub enum Event {
     LinkDown(NodeId),
     /// The time requested by the last [`crate::unstable::Effect::Wake`] has arrived.
     Tick,
-    /// Run a task that an earlier step returned. The result is the same as that of a late timer.
+    /// Run a background task that an earlier step returned. The effect is the same as if the task's timer had fired only now.
     Task(BackgroundTask),
-    /// The caller closes the open batch. The replica returns the last writes of the batch: the log positions and the store sequence,
-    /// which nearly every step changes. A batch without them corrupts the store.
+    /// The caller is about to commit the writes of the recent steps as one batch. The replica returns the batch's final writes: the log
+    /// positions and the store sequence. Nearly every step changes these records, so they are written once per batch. Committing a batch
+    /// without them corrupts the store.
     EndBatch,
     /// Reject forwarded requests from now on, so that peers send them to other replicas. Requests in progress continue, and the replica
     /// still replicates and votes.

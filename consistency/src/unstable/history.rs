@@ -41,7 +41,8 @@ pub(crate) struct HistoryRun {
     pub(crate) origin: Origin,
     /// The position before the oldest entry, and an upper bound for the timestamps up to that position.
     pub(crate) begin: (Seq, Hlc),
-    /// When the sender closed the history segment that contains the entries, or `None` if the segment is still open.
+    /// When the sender closed the history segment that contains the entries, or `None` if the segment is still open. A *segment* is the
+    /// unit in which old history is discarded.
     pub(crate) closed: Option<Hlc>,
     /// The stored records, newest first.
     pub(crate) entries: Vec<Bytes>,
@@ -52,7 +53,8 @@ pub(crate) struct HistoryRun {
 pub struct HistoryPage {
     /// The round of the request.
     pub(crate) round: u64,
-    /// The sender's horizons for the cluster and for the shard: see `replica/logs/history/horizon.rs`.
+    /// The sender's *horizons* for the cluster and for the shard: the times before which no change history exists, because the cluster or
+    /// the shard started on empty disks. See `replica/logs/history/horizon.rs`.
     pub(crate) horizons: (Hlc, Hlc),
     /// Newest first within each log. Empty if the sender has none of the requested entries.
     pub(crate) runs: Vec<HistoryRun>,

@@ -12,8 +12,9 @@ type KeyspaceVisitor<'a> = dyn FnMut(KeyspaceId) + 'a;
 impl Message {
     /// Calls `each`, possibly several times, for every keyspace whose keys or values the message contains or requests.
     ///
-    /// Two kinds of response do not identify their keyspace, and need no check. The response to a forwarded read of one row is sent
-    /// only if the request has passed the check. Sketch symbols cover only shards that both nodes hold.
+    /// Two kinds of response do not identify their keyspace, and need no residency check. The response to a forwarded read of one row is
+    /// sent only if the request itself has passed the residency check. The row summaries that repair compares (`Repair::Symbols`) cover
+    /// only shards that both nodes hold.
     pub fn keyspaces(&self, each: &mut dyn FnMut(KeyspaceId)) {
         match self {
             Message::Append(it) => each(it.shard.keyspace),

@@ -4,8 +4,13 @@
 //! clock, store sequence and configuration version. The subsystems of [`crate::replica`] implement the protocols, and
 //! `replica/dispatch.rs` maps each message to its handler.
 //!
-//! The transport may lose, duplicate and reorder messages, and every handler must tolerate that. A reply identifies its
-//! request, usually by repeating a number from it.
+//! The transport may lose, duplicate and reorder messages, and every handler must tolerate that. A reply identifies its request, usually
+//! by repeating a number from it.
+//!
+//! The *store sequence* is a counter that increases as a node writes. Peers remember it, so that they can detect a disk that was emptied
+//! or rolled back. An *origin* is the only writer of a log: one node in one *incarnation*, which changes when the node may have lost
+//! data. A *term* is a period in which a node appends to its logs under one ballot. The *strong register* is the Paxos protocol that runs
+//! the strong operations on a row.
 
 use std::sync::Arc;
 
@@ -74,7 +79,7 @@ impl Envelope {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
     // --- liveness and time
-    /// Sent every second, or every 20 ms while a request is waiting at the peer. Never logged.
+    /// A heartbeat. It is sent every second, or every 20 ms while a request is waiting at the peer, and is never written to a log.
     Heartbeat(Heartbeat),
 
     // --- origin logs
@@ -112,7 +117,8 @@ pub enum Message {
         /// The vectors.
         vectors: Vec<(ShardId, Vec<Prefix>)>,
     },
-    /// Requests the entries after these prefixes, and the receiver's closed timestamps.
+    /// Requests the log entries that follow the prefixes in `have`. Also requests the receiver's closed timestamps, the times up to which
+    /// it has all writes.
     Pull {
         /// The shard.
         shard: ShardId,
@@ -178,13 +184,13 @@ pub enum Message {
         /// Whether the next ballot is promised, too.
         along: bool,
     },
-    /// Asks the next replica on a route to promise the ballot. It executes the operations if its promise completes a
-    /// quorum, and otherwise forwards the message.
+    /// Passes a proposal along a route of replicas, which saves the proposer a round trip. Each replica promises the ballot. It executes
+    /// the operations if its promise completes a quorum, and otherwise forwards the message.
     Delegate(Delegate),
     /// Asks the next replica on the return route to accept the result of a delegation, and to forward it toward the
     /// proposer.
     Delegated(Delegated),
-    /// Asks the coordinator whose ballots win this row to include the sender's batch in its next proposal.
+    /// Asks the node that currently wins the ballots on a contended row to include the sender's batch of operations in its next proposal.
     Combine {
         /// The row, epoch and round. The receiver votes in this epoch.
         vote: Vote,
@@ -258,10 +264,10 @@ pub enum Message {
         amount: u64,
     },
 
-    // --- where logs end
-    /// A message about sealing a writer's logs, between the replicas of one region.
+    // --- closing a writer's logs
+    /// A message with which the replicas of one region decide a *seal*: the positions at which one writer's logs end.
     Seal(Sealing),
-    /// A message about the roster, which stored format 1 uses instead of seals.
+    /// A message about the *roster*, the list of a region's replicas that may write. Stored format 1 uses rosters instead of seals.
     Roster(Decree),
 
     // --- the configuration
@@ -282,11 +288,11 @@ pub enum Message {
     /// The result of one step of a tombstone collection.
     Collected(Collected),
 
-    // --- starts
+    // --- startup and recovery
     /// Sent at startup to request the highest store sequence that the peer has seen from the sender.
     StartAsk,
-    /// The response to `StartAsk`. From now on, the sender durably rejects messages from the requester's earlier
-    /// starts.
+    /// The response to `StartAsk`. From now on, even after a restart, the sender rejects messages from the requester that have a lower
+    /// start number.
     StartAnswer {
         /// The requester's highest store sequence that the sender has seen in a heartbeat or in a vote that it used.
         seen: u64,
@@ -295,7 +301,8 @@ pub enum Message {
         /// Whether the sender has lost data itself. If so, its response does not count.
         lost: bool,
     },
-    /// The form of a [`Fetch`](crate::message::Fetch) of votes in stored format 1. A node sends it after a data loss.
+    /// Requests a shard's votes after the sender has lost its data. Stored format 1 uses this message instead of a
+    /// [`Fetch`](crate::message::Fetch).
     Readmit(Readmit),
     /// The [`Page`](crate::message::Page) that responds to `Readmit`.
     Handover(Handover),
@@ -309,8 +316,8 @@ pub enum Message {
 impl Message {
     /// Whether the message is a vote. A vote may leave the node only after its store sequence is synced.
     pub fn is_vote(&self) -> bool {
-        // The receiver merges this eventual state into a strong value without further checks, so the state must be durable at the
-        // sender.
+        // A batch that carries the row's state from eventual writes counts as a vote. The receiver merges that state into a strong value
+        // without further checks, so the state must be durable at the sender.
         if let Message::Combine { errand: batch, .. } = self {
             return batch.eventual.is_some();
         }

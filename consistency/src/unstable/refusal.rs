@@ -36,12 +36,12 @@ pub enum Reason {
     ConditionFailed,
     /// No quorum is reachable from here.
     QuorumUnreachable,
-    /// The replica could not obtain the writes that the session has seen in time.
+    /// The writes that the session has seen did not reach the replica in time.
     SessionUnavailable,
     /// The answer would be staler than the read permits.
     TooStale,
-    /// Writes that the session has seen may have been lost with a disk. Reported once: the error contains a context
-    /// with which the session can continue.
+    /// Writes that the session has seen may have been lost with a disk. The session gets this error only once, because the error contains
+    /// a context with which the session can continue.
     SessionLost,
     /// The deadline passed.
     DeadlineExceeded,

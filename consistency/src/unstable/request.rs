@@ -41,8 +41,8 @@ pub enum Command {
     /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
     /// row. Level eventual or session only.
     Atomic(Row, Vec<Command>),
-    /// Merges a row's state from a backup of the given cluster, keeping its original stamps and dots. Level eventual
-    /// only, even in a keyspace that otherwise requires strong writes.
+    /// Merges a row's state from a backup of the given cluster, keeping the original versions and IDs of its writes. Level eventual only,
+    /// even in a keyspace that otherwise requires strong writes.
     Merge(Row, ClusterId, State),
     /// Reads rows in order. Level eventual or session only.
     Scan(Scan),

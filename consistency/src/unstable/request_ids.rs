@@ -1,11 +1,17 @@
-//! Sends the request IDs of strong values as differences. This encoding belongs to format 3.
+//! Compresses the tables of request IDs in Paxos messages by sending only their differences. This encoding requires stored format 3.
+//!
+//! A *strong value* is the value that Paxos chooses for a row. It includes a table with the latest request ID of each recent session, so
+//! that a retry is not applied twice.
 //!
 //! Replicas exchange whole values. A link between two nodes compresses them: both of its ends remember the last table of request IDs
 //! that the link carried for each recent row, and the sender transmits only the entries that differ from that table.
 //!
-//! The base of a difference is thus state of the connection, and is independent of what either node has accepted or stored. A
-//! connection delivers its messages in order and without gaps, so the receiver always has the base. A new connection starts with a
-//! new [`RequestIdEncoder`] and a new [`RequestIdDecoder`].
+//! Each end caches the tables in a young and an old *generation*. When the young generation is full, the sender starts a new one, and
+//! both ends drop the old one.
+//!
+//! The *base* of a difference, the table to which it applies, is state of the connection, and is independent of what either node has
+//! accepted or stored. A connection delivers its messages in order and without gaps, so the receiver always has the base. A new
+//! connection starts with a new [`RequestIdEncoder`] and a new [`RequestIdDecoder`].
 //!
 //! ```text
 //! difference   1 | starts a generation | has a base | digest of the result | removed sessions | written entries
@@ -126,7 +132,7 @@ impl RequestIdDecoder {
         if starts_generation {
             self.received.start_generation();
         }
-        // An encoder starts a new generation long before this size.
+        // Reject a sender that lets the cache grow without bound. A correct encoder starts a new generation long before this size.
         let is_overfull = self.received.young_bytes() > 2 * REQUEST_ID_CACHE_BYTES;
         if table.digest() != digest || is_overfull {
             return Err(malformed());

@@ -1,8 +1,9 @@
-//! Background work that a step returns to its caller, so that the caller can load the records first.
+//! Background work that the replica returns to its caller instead of running it immediately. The caller can then load the records that
+//! the work needs before it runs the work.
 
 use bytes::Bytes;
 
-/// A timer that is due and that scans the store.
+/// Background work that is due and that scans the store.
 ///
 /// Two equal tasks do the same work, so it is enough to run one of them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,6 +32,6 @@ pub(crate) enum TaskKind {
     Move,
     /// Reads the next rows for repair to compare.
     Repair,
-    /// Continues the scan for unsettled slots after a restart, from this key.
+    /// Continues the scan after a restart, from this key, for rows with an accepted value that is not known to be chosen.
     Slots(Bytes),
 }

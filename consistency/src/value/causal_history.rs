@@ -11,9 +11,8 @@ use crate::version::{Stamp, Tag};
 
 use super::State;
 
-/// For each node, the timestamp of its newest eventual write that this write replaced, directly or indirectly. An
-/// eventual write omits its own node. Strong writes are not listed, because the strong version in a stamp shows which
-/// of them a write has seen.
+/// For each node, the timestamp of its newest eventual write that this write replaced, directly or indirectly. An eventual write omits
+/// its own node. Strong writes are not listed, because each write's stamp already holds the number of strong writes that it has seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CausalHistory(ClockMap<NodeId>);
 
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn write_follows_exactly_the_writes_that_it_replaced() {
+    fn causal_history_contains_exactly_the_writes_that_a_write_replaced() {
         let (a, b, c) = (stamp(1, 0, 10), stamp(2, 0, 20), stamp(1, 0, 30));
         let first = write(a, None);
         let second = write(b, Some(&first));
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn write_follows_the_strong_writes_that_its_version_includes() {
+    fn write_counts_as_replacing_the_strong_writes_up_to_its_strong_version() {
         let eventual = stamp(1, 0, 10);
         let strong = stamp(1, 1, 0);
         // The same node made both writes, but the strong write may not have seen the eventual write.

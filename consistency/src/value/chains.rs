@@ -1,9 +1,9 @@
 //! Converts a state for another cluster, for example when a backup is restored there.
 //!
-//! Stamps, dots and totals are identified by origins. Origins are random and never reused, so they are valid in any
-//! cluster. The increments, adds and removes of strong operations are instead numbered along the row's *chain*, its
-//! sequence of chosen values. Each cluster starts its own chain from the beginning. If two chains were merged directly,
-//! their totals would hide each other, and a remove from one chain would cancel future adds in the other.
+//! Eventual writes are identified by their *origin*, the node and incarnation that made them. Origins are random and never reused, so
+//! they are valid in any cluster. The increments, adds and removes of strong operations are instead numbered along the row's *chain*, its
+//! sequence of chosen values. Each cluster starts its own chain from the beginning. If two chains were merged directly, their totals
+//! would hide each other, and a remove from one chain would cancel future adds in the other.
 //!
 //! The conversion therefore assigns these parts to a synthetic origin that represents the chains of the source cluster.
 //! If the state returns to that cluster, the conversion is reversed, so no cluster ever stores its own synthetic
@@ -37,7 +37,7 @@ impl State {
         }
         let (theirs, ours) = (chains_of(from), chains_of(to));
         match self {
-            // A stamp's strong version only orders writes, and does not identify anything.
+            // A register needs no conversion. Its count of strong writes only orders writes, and does not identify them.
             State::Register(_) => self,
             // A distinct count does not depend on the cluster.
             State::Distinct(_) => self,
@@ -72,7 +72,8 @@ impl Element {
             removed_strong,
             expiries,
         } = self;
-        // The dots of the target cluster's synthetic origin become strong versions again.
+        // Reverse an earlier conversion: adds and removes under the target cluster's synthetic origin become strong adds and removes
+        // again.
         let take_own_version =
             |clock: &mut VClock<Origin>| clock.dots.remove(&ours).unwrap_or(0) as u32;
         let (added, removed_here) = (take_own_version(&mut adds), take_own_version(&mut removed));

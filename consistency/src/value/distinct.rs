@@ -1,8 +1,8 @@
 //! An estimate of the number of distinct items: a `HyperLogLog` (Flajolet et al., 2007).
 //!
-//! An item's hash selects one of [`PLACES`] buckets, called *places*, and a rank. Higher ranks are rarer, and each
-//! place keeps its highest rank. An item therefore counts once, no matter how often or where it is added. States merge
-//! by taking the maximum in each place. An add is a state with one place, so its log entry is small.
+//! An item's hash selects one of [`PLACES`] buckets, called *places*. The item's *rank* is the position of the first 1 in the remaining
+//! bits of the hash. Higher ranks are rarer, and each place keeps its highest rank. An item therefore counts once, no matter how often or
+//! where it is added. States merge by taking the maximum in each place. An add is a state with one place, so its log entry is small.
 //!
 //! The estimator is Ertl's (2017), which needs no corrections for small or large counts. Its standard error is 1.04 /
 //! sqrt([`PLACES`]), or 1.6%.
@@ -14,14 +14,15 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 /// The number of hash bits that select a place.
 const PLACE_BITS: u32 = 12;
 
-/// The number of places. The error shrinks only with its square root, and every strong add carries the whole state.
+/// The number of places. More places would cost more than they gain: the error shrinks only with the square root of this number, and
+/// every strong add sends the whole state.
 const PLACES: u16 = 1 << PLACE_BITS;
 
 /// The highest rank: all other bits of the hash are zero.
 const RANK_MAX: u8 = (u64::BITS - PLACE_BITS + 1) as u8;
 
-/// The number of used places from which the dense encoding, which lists all ranks in order, is shorter than the sparse
-/// encoding.
+/// A state with at least this many used places has the dense encoding, which lists the ranks of all places in order. At that size it is
+/// shorter than the sparse encoding, which lists pairs of place and rank.
 const DENSE_FROM: usize = PLACES as usize / 2;
 
 /// The state of a distinct count.
@@ -170,7 +171,7 @@ mod tests {
                 number += 1;
             }
             let off = counted.estimate().abs_diff(upto) as f64 / upto as f64;
-            // Three standard errors: the items are the same in every run.
+            // Allow three standard errors. The items are the same in every run, so the test cannot fail by chance.
             assert!(off < 3.0 * 0.01625, "{upto}: {}", counted.estimate());
         }
     }

@@ -10,7 +10,7 @@ impl Element {
         (self.removed, self.removed_strong) = (VClock::default(), 0);
     }
 
-    /// A change that removes the observed adds, and also the next adds of each origin.
+    /// A change that removes the observed adds, and wrongly also the adds in the next 1,000 log entries of each of their writers.
     pub(crate) fn remove_unseen(&self) -> Element {
         let mut removal = self.remove_observed();
         for seq in removal.removed.dots.values_mut() {

@@ -2,9 +2,9 @@
 //! counter* of Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric Invariants"
 //! (2015).
 //!
-//! The amount that a node adds becomes its *share*, which it can spend without contacting other nodes. A node can also
-//! transfer part of its share to another node. The shares add up to the quota's value, so no two nodes can spend the
-//! same unit. As in a counter, each origin has totals that only it writes, and states merge by taking the maximum.
+//! The amount that a node adds becomes its *share*, which it can spend without contacting other nodes. A node can also transfer part of
+//! its share to another node. The shares add up to the quota's value, so no two nodes can spend the same unit. As in a counter, each
+//! *origin* (one incarnation of a node) has totals that only it writes, and states merge by taking the maximum.
 
 use std::collections::BTreeSet;
 
@@ -97,8 +97,8 @@ impl Quota {
         i64::try_from(left.max(0)).map_err(|_| Overflow)
     }
 
-    /// The share of a node, which is valid once the node has applied all of its own entries. `is_own` selects the nodes whose shares
-    /// belong to that node.
+    /// The share that a node may spend. `is_own` selects that node, and any former replicas whose shares it holds. The result is valid
+    /// only once the node has applied all of its own log entries.
     pub fn share(&self, is_own: impl Fn(NodeId) -> bool) -> u64 {
         let own = |origin: &Origin| is_own(origin.node);
         let added = sum(&self.added, own) + sum(&self.given, |gift| is_own(gift.to));
@@ -188,7 +188,7 @@ mod tests {
         quota = after(&quota, quota.plus(other, -3));
         assert_eq!((quota.share(is(1)), quota.share(is(2))), (6, 1));
         assert_eq!(quota.left(), Ok(7));
-        // A new origin can rely only on the amount that it added itself.
+        // `share_of` counts only the amount that this new incarnation added itself, but `share` counts all incarnations of the node.
         let fresh = origin(1, 8);
         quota = after(&quota, quota.plus(fresh, 5));
         assert_eq!((quota.share_of(fresh), quota.share(is(1))), (5, 11));

@@ -3,8 +3,9 @@
 //! An archived state cannot be merged as it is. In its own keyspace, it loses to everything that was written later. In another
 //! keyspace, the logs start again at position 1, so its removed adds and replaced siblings would cancel future writes.
 //!
-//! A [`Restorer`] therefore writes the archived *value* again, under an origin that no node uses. The origin depends only on the time
-//! window, so a repeated restore or undo produces the same states, and merging them twice changes nothing.
+//! A [`Restorer`] therefore writes the archived *value* again, under an *origin* (a writer ID) that no node uses. The origin depends only
+//! on the *window*, the time range whose changes are undone, so a repeated restore or undo produces the same states, and merging them
+//! twice changes nothing.
 //!
 //! # Writes that race with an undo
 //!
@@ -95,7 +96,8 @@ impl Restorer {
         let mut change = match after {
             State::Register(register) => {
                 let stamp = Stamp {
-                    // After a row is collected, new eventual writes have strong version 0 again. They must still win over the undo.
+                    // A higher strong version (count of strong writes) always wins. After a row is garbage-collected, new eventual writes
+                    // have strong version 0 again, so the undo must also use 0 to lose to them.
                     strong_version: match is_collected {
                         true => 0,
                         false => register.marker.strong_version,
@@ -173,7 +175,8 @@ impl Restorer {
         };
         let total = counter.total();
         let copy = total.and_then(|it| Update::Increment(it).change(None, writer));
-        // One actor cannot hold a total that has overflowed, so each actor keeps its totals under a new name.
+        // A total that has overflowed cannot be written as a single increment. In that case, copy each writer's totals under a new
+        // origin.
         copy.unwrap_or_else(|_| {
             let renamed = |actor: Actor| {
                 let name = [self.origin.to_record(), actor.to_record()].concat();

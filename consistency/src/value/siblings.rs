@@ -3,13 +3,13 @@
 //! A write replaces only the values that its client had read. Concurrent writes therefore remain as *siblings*, until a
 //! client reads them and writes a value that resolves them.
 //!
-//! Each value has an ID: its writer, and a number that increases with that writer's writes to the row. For a log entry,
-//! the ID is the entry's dot. For a strong write, the number is the strong version that the write created, which is
-//! unique among the row's chosen values.
+//! Each value has an ID: its writer, and a number that increases with that writer's writes to the row. For an eventual write, the number
+//! is the position of its log entry. For a strong write, it is the count of the row's strong writes including this one, which is unique
+//! among the row's chosen values.
 //!
-//! A replica that has a value has also applied all earlier writes to the row by the same writer. The highest number per
-//! writer therefore describes exactly what a reader has seen ([`Seen`]), and the row does not need a list of replaced
-//! values.
+//! A replica that has a value has also applied all earlier writes to the row by the same writer. The highest number per writer therefore
+//! describes exactly what a reader has seen ([`Seen`]), and the row does not need a list of replaced values. A read returns these numbers
+//! as its *context*, which the client passes to its next write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -214,8 +214,8 @@ impl Siblings {
         }
         let mut added = false;
         for (name, value) in &other.values {
-            // Only a node that runs on an old disk image can give two values the same ID. Replicas still converge on
-            // the greater value.
+            // If two different values have the same ID, keep the greater value so that replicas converge. Only a node that runs on an old
+            // disk image can reuse an ID.
             let is_new = self.values.get(name).is_none_or(|mine| mine < value);
             if self.replaced.get(&name.0) < name.1 && is_new {
                 self.values.insert(*name, value.clone());

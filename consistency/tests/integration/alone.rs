@@ -1,4 +1,6 @@
 //! Tests of a single replica, driven event by event. They cover situations that the whole-cluster scripts cannot produce.
+//!
+//! A row is *unsettled* if it has an accepted value that is not known to be chosen.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -240,7 +242,7 @@ impl Alone {
         id
     }
 
-    /// Accepts a value from a proposer that never completes it.
+    /// Makes the replica accept a value from a proposer that never finishes its proposal, which leaves the row unsettled.
     fn accept(&mut self, row: &Row) {
         self.accept_in(row, 9, "1");
     }
@@ -353,7 +355,8 @@ fn a_damaged_row_fails_strong_requests_and_its_acceptor_does_not_respond() {
     let have = Ballot::ZERO;
     alone.feed(to_me(&cart, 9, |vote| Message::Read { vote, have }));
     assert_eq!(alone.to_self, []);
-    // Nothing was promised in the meantime, and a damaged row does not stop the node from voting.
+    // A write succeeds once the damage is gone. This shows that the acceptor did not promise the maximum ballot above, and that the node
+    // still votes.
     alone.disk.damaged.remove(&damaged);
     let write = alone.ask(Level::Strong, put("plums"));
     assert!(alone.outcome(write).is_ok());
@@ -365,7 +368,7 @@ fn a_write_proposed_before_its_row_was_damaged_may_have_been_applied() {
     let cart = row(REGISTERS, "cart");
     let put = |value: &'static str| Command::Put(cart.clone(), value.into());
     let first = alone.ask(Level::Strong, put("apples"));
-    // The promise is delivered, the value is proposed, and the acceptance is lost.
+    // Deliver the node's promise to itself, so that it proposes the value. Then drop its acceptance, so that the outcome stays unknown.
     let promised = alone.to_self.pop_front().unwrap();
     alone.feed(Event::Received(promised));
     alone.to_self.clear();

@@ -12,9 +12,9 @@ const SUM: i64 = 1000;
 /// One step of a test run. Nodes are identified by their index.
 #[derive(Clone, Debug)]
 enum Step {
-    /// Atomically writes the register rows, and atomically changes the counter rows.
+    /// Moves an amount between two rows in one atomic write, once for the two registers and once for the two counters.
     Move(usize, i64),
-    /// Writes a row of another key, before or after those rows, so that logs grow and page boundaries shift.
+    /// Writes an unrelated key that sorts before or after the rows that hold the money, so that logs grow and page boundaries shift.
     Write(usize, u8),
     Cut(usize, usize),
     Isolate(usize),

@@ -1,5 +1,6 @@
-//! Canary rows under partitions, crashes, lost disks, rolled-back disks and evictions. A row that was deleted by a client that had seen it
-//! never comes back, and no other row is lost.
+//! Tests tombstone collection under partitions, crashes, lost disks, rolled-back disks and evictions. A *story* is a generated sequence
+//! of writes and faults. A *canary* is a row that a story writes at most once and may then delete, so its expected state is known. A row
+//! that was deleted by a client that had seen it never comes back, and no other row is lost.
 //!
 //! `HANSA_CANARIES=100000 cargo test -p hansa-consistency --test integration canaries` runs that many generated stories.
 
@@ -145,7 +146,8 @@ impl Story {
             Step::Destroy(node) => {
                 self.run(&["heal", "tick 40s"]);
                 self.lose(node, Some("destroy"));
-                // Wait for the recovery, because data that a majority loses at once is gone.
+                // Let this node recover before a later step destroys another disk. Data that a majority loses at once cannot be
+                // recovered.
                 self.run(&["tick 40s"]);
             }
         }
@@ -167,8 +169,8 @@ impl Story {
     }
 }
 
-/// Runs a story and checks the final state. From step `configured` on, a node proposes the first configuration version, after which the
-/// configuration decides evictions.
+/// Runs a story and checks the final state. From step `configured` on, nodes propose the cluster's first configuration until one is
+/// chosen. This covers evictions both without and with a configuration.
 fn wrong(rules: Rules, steps: &[Step], configured: usize) -> Result<(), String> {
     let mut story = Story::new(rules);
     for (at, step) in steps.iter().enumerate() {

@@ -62,7 +62,7 @@ fn play(steps: &[Step]) -> (Play, Over) {
                 let before = shown(&mut play, node, key);
                 let value = format!("{key}{number}");
                 let said = play.run(&format!("{node} put registers/{key} {value}"));
-                // A node that restarts repeatedly has a clock that is ahead, and briefly rejects writes.
+                // The write may be rejected: repeated restarts put a node's clock ahead, and the node then briefly rejects writes.
                 assert!(
                     said.contains("written") || said.contains("applied=no"),
                     "{said}"

@@ -1,4 +1,9 @@
-//! Messages of the strong register leave before a sync, unless they depend on a write that is not synced.
+//! Tests that the Paxos messages of strong operations leave a node before its next disk sync, unless they depend on a write that is not
+//! synced.
+//!
+//! A *frozen* node does not sync its disk. A node's *clock bound* is a stored upper limit for its clock, and must be synced above a
+//! ballot before that ballot is sent. A *delegation* asks another region to execute a write for the proposer. A *reserved ballot* was
+//! promised during the proposer's previous write, so that its next write can skip the prepare phase.
 
 use std::time::Duration;
 
@@ -102,7 +107,8 @@ fn proposal_precedes_absorbed_write(rules: Rules) -> bool {
 
 fn proposal_precedes_earlier_acceptance(rules: Rules) -> bool {
     let cluster = &mut cluster_with_reserved_ballot(rules);
-    // The other regions choose a value without A. Released messages arrive immediately, so the clock bound of A stays valid.
+    // The other regions choose a value while A's own acceptance stays unsynced. The messages are held and then released, which delivers
+    // them without latency, so that A's clock does not pass its synced bound.
     watch(cluster, "accept");
     put(cluster, A, "key", Level::Strong);
     cluster.post.release(cluster.now);
@@ -142,12 +148,12 @@ fn mutants_that_send_too_early_are_detected() {
 }
 
 #[test]
-fn a_delegation_waits_for_its_promise_before_format_3() {
+fn a_delegation_waits_for_its_promise_to_sync_in_format_2() {
     assert!(!delegation_precedes_promise_in_format_2(Rules::default()));
 }
 
 #[test]
-fn a_proposal_waits_for_an_earlier_acceptance_of_its_row() {
+fn a_proposal_waits_for_an_earlier_acceptance_of_its_row_to_sync() {
     assert!(!proposal_precedes_earlier_acceptance(Rules::default()));
 }
 
@@ -167,7 +173,7 @@ fn a_delegation_does_not_wait_for_promises_to_sync_in_format_3() {
 }
 
 #[test]
-fn a_prepared_write_waits_only_for_acceptances_and_its_log_entry() {
+fn a_write_with_a_prepare_phase_waits_only_for_its_acceptances_and_its_log_entry_to_sync() {
     let cluster = &mut cluster_of(FORMAT, 5, 1);
     for node in 0..5 {
         freeze(cluster, NodeId(node));
@@ -183,7 +189,7 @@ fn a_prepared_write_waits_only_for_acceptances_and_its_log_entry() {
     wait(cluster, 10);
     assert!(cluster.post.held.is_empty());
 
-    // Two other regions and the proposer are a quorum, but the proposer's own acceptance does not count yet.
+    // Two other regions and the proposer are a quorum, but the proposer's own acceptance counts only after the first sync below.
     cluster.post.release(cluster.now);
     thaw(cluster, NodeId(3));
     thaw(cluster, NodeId(4));
@@ -195,7 +201,7 @@ fn a_prepared_write_waits_only_for_acceptances_and_its_log_entry() {
 }
 
 #[test]
-fn a_proposal_waits_for_the_eventual_write_that_it_absorbs() {
+fn a_proposal_waits_for_the_eventual_write_that_it_absorbs_to_sync() {
     let cluster = &mut cluster_with_reserved_ballot(Rules::default());
     assert!(leaves_before_sync(cluster, "accept", 4));
     assert!(!proposal_precedes_absorbed_write(Rules::default()));
@@ -218,7 +224,7 @@ fn a_read_waits_only_for_writes_to_its_own_row() {
 }
 
 #[test]
-fn no_message_leaves_in_an_epoch_that_is_not_synced() {
+fn a_delegation_waits_for_a_new_shard_epoch_to_sync() {
     assert!(!delegation_precedes_epoch(Rules::default()));
 }
 

@@ -11,7 +11,7 @@ use crate::support::Play;
 const REMOVED: NodeId = NodeId(0);
 const MEMBER: NodeId = NodeId(2);
 
-/// Steps [`MEMBER`], and returns the messages that it sends instead of delivering them.
+/// Passes an event to [`MEMBER`], and returns the messages that it sends. The messages are not delivered.
 fn sent_by_member(play: &mut Play, event: Event) -> Vec<(NodeId, Envelope)> {
     let now = play.cluster.now_at(MEMBER);
     let machine = play.cluster.machines.get_mut(&MEMBER).unwrap();
@@ -26,7 +26,7 @@ fn sent_by_member(play: &mut Play, event: Event) -> Vec<(NodeId, Envelope)> {
 }
 
 #[test]
-fn former_nodes_get_the_configuration_but_strangers_do_not() {
+fn removed_nodes_get_the_configuration_but_unknown_nodes_and_other_clusters_do_not() {
     let mut play = Play::new(Rules::default());
     for line in [
         "cluster nodes=2",

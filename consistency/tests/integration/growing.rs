@@ -38,8 +38,8 @@ mod scaling {
             [50, 99, 100].map(|percent| self.0[(self.0.len() - 1) * percent / 100].0)
         }
 
-        /// The largest extra latency of any write, as a multiple of the usual latency. A node's usual latency is that of its fastest
-        /// write in `before`.
+        /// The largest amount by which any write exceeded its node's usual latency, as a multiple of that latency. A node's usual latency
+        /// is that of its fastest write in `before`.
         fn most_added_to(&self, before: &Times) -> f64 {
             let usual = |node| before.0.iter().find(|it| it.1 == node).unwrap().0;
             let added =
@@ -85,7 +85,7 @@ mod scaling {
             (at, reply.unwrap().answer)
         }
 
-        /// Whether all nodes know that the change that began with this version has ended.
+        /// Whether all nodes know that the rebalancing that began with configuration version `begun` has ended.
         fn has_moved(&self, begun: u64) -> bool {
             let machines = self.play.cluster.machines.values();
             let mut known = machines.map(|it| it.replica.as_ref().unwrap().configuration());
@@ -149,8 +149,8 @@ mod scaling {
     }
 }
 
-/// Tests of the bytes sent to new nodes. Sizes and speeds are scaled to 1/16 of 512 MiB of data, 1 MiB pages, and links of 20 MB/s and 1
-/// GB/s.
+/// Tests of the bytes sent to new nodes. They model 512 MiB of data, 1 MiB pages, and links of 20 MB/s and 1 GB/s, with all sizes and
+/// speeds divided by 16.
 #[cfg(test)]
 mod copying {
     use std::time::Duration;
@@ -172,7 +172,8 @@ mod copying {
         Row::new(KeyspaceId(0), SHARDS, &key.to_be_bytes(), b"", None).unwrap()
     }
 
-    /// A cluster of these nodes, out of five regions of five. Every second row is written at the strong level.
+    /// A cluster of the given nodes that holds `ROWS` rows. The nodes are chosen from five regions of five nodes each. Every second row
+    /// is written at the strong level.
     fn filled(nodes: &str, replicas: u16) -> Play {
         let mut play = Play::new(Default::default());
         play.run("cluster regions=5 nodes=5 keep=100000 page=65536");
@@ -272,7 +273,7 @@ mod copying {
     }
 
     #[test]
-    fn a_copy_follows_the_most_recent_rate_limit() {
+    fn copying_shards_to_a_new_node_obeys_the_most_recent_rate_limit() {
         let mut play = filled("a1,b1,c1", 1);
         play.cluster.post.inlet = Some(inlet(&[15], LAN_BYTES_PER_SECOND));
         play.run("move a1 a1,b1,c1,d1 rate=1");
@@ -297,7 +298,7 @@ mod copying {
         play.run("found a1,b1,c1");
         play.run("move a1 a2,b1,c1 rate=400000");
         play.run("tick 1s");
-        // One megabyte per second, so that no single response has all missing data.
+        // Write one megabyte per second, so that the new node always lacks more data than a single response can carry.
         let write = |play: &mut Play, number: usize| {
             play.run(&format!(
                 "a1 put registers/k{} {}",

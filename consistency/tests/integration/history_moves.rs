@@ -1,4 +1,4 @@
-//! Change histories that take many pages to copy to a new replica.
+//! Tests that copy a long change history, which takes many pages, to a new replica during rebalancing.
 
 use std::ops::ControlFlow;
 
@@ -72,7 +72,7 @@ fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_moves() {
 #[test]
 fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
     let mut play = Play::new(Rules::default());
-    // The stage cannot end, because b2 never starts.
+    // The rebalancing stalls in its `learning` stage, because b2 never starts.
     for command in [
         "cluster regions=2 nodes=2 keep=1 history=60m history_bytes=2000",
         "found a1,b1 keyspaces=1 shards=1",

@@ -1,4 +1,4 @@
-//! How far back a node's change history reaches, and what the node's status reports about it.
+//! Tests the *reach* of a node's change history: how far back in time the history goes, as the node's status reports it.
 
 use std::ops::ControlFlow;
 
@@ -41,7 +41,8 @@ fn history_reach_follows_the_shard_with_the_shortest_history() {
     let mut play = Play::new(Rules::default());
     play.run("cluster history=60m keep=1");
     play.run("tick 60s");
-    // Node a misses several writes to one keyspace, and copies its rows instead.
+    // Node a misses more writes to one keyspace than the logs retain. It copies that keyspace's rows instead of the log entries, so its
+    // history of that shard starts again.
     play.run("isolate a");
     for _ in 0..3 {
         play.run("b incr counters/visits 1");
@@ -78,7 +79,8 @@ fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
         scanned.unwrap();
         percentages.push(bytes * 100 / LIMIT);
     }
-    // The store also holds the entries that replication still needs, and history is discarded a whole segment at a time.
+    // The bounds are wide, because the store also holds the entries that replication still needs, and because history is discarded a
+    // whole segment at a time.
     let full = &percentages[200..];
     assert!(full.iter().all(|it| (70..170).contains(it)), "{full:?}");
     let mean = full.iter().sum::<usize>() / full.len();

@@ -1,4 +1,5 @@
-//! Internal rows are registers in a keyspace of any type, and clients never see them.
+//! Tests *internal rows*, which Hansa stores in a shard for its own use. They are registers in a keyspace of any type, and clients never
+//! see them.
 
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ fn internal_rows_are_hidden_registers_in_every_type_of_keyspace() {
     for shard in &shards {
         assert_looks_empty(&mut play, *shard);
     }
-    // One keyspace has a time to live of 30 s.
+    // One keyspace has a time to live of 30 s. Wait longer than that, to check that it does not apply to internal rows.
     play.run("tick 40s");
     for shard in shards {
         let row = Row::internal(shard, b"name");

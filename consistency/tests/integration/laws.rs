@@ -1,7 +1,8 @@
 //! Laws of values, entries and encodings, over generated cases.
 //!
-//! Merging is a join, and equal states have one encoding. Encodings round-trip, and random bytes are rejected without a panic. The delivery
-//! order of entries does not affect the result. The `crdts` crate, an independent implementation, agrees on every value.
+//! Merging is a join (idempotent, commutative and associative), and equal states have one encoding. Encodings round-trip, and random
+//! bytes are rejected without a panic. The delivery order of entries does not affect the result. The `crdts` crate, an independent
+//! implementation, agrees on every value.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -89,7 +90,7 @@ fn reset(state: &State) -> State {
     State::Counter(as_counter(state).reset_observed())
 }
 
-/// Totals of origins and of strong operations, with deletes in between.
+/// Counter states built from the totals of several nodes and of strong operations, with deletes in between.
 fn counters() -> impl Strategy<Value = State> {
     vec((0..=NODES + 1, 0u64..5, 0u64..5), 0..6).prop_map(|steps| {
         let mut counter = State::Counter(Counter::default());
@@ -441,7 +442,7 @@ proptest! {
 
     #[test]
     fn decoding_random_bytes_never_panics(noise in vec(any::<u8>(), 0..64)) {
-        // With the right first byte the noise gets past the format version.
+        // Also try the noise after a valid version byte, so that decoding gets past the version check.
         let mut versioned = vec![1];
         versioned.extend_from_slice(&noise);
         for bytes in [Bytes::from(noise), Bytes::from(versioned)] {
@@ -472,8 +473,8 @@ impl View {
         }
     }
 
-    /// The parts that must not depend on the delivery order: the states and the chosen ballots. `touched` and `deps` may differ, because
-    /// each order gives a valid causal past.
+    /// The parts that must not depend on the delivery order: the states and the chosen ballots. The causal metadata (`touched` and
+    /// `deps`) is omitted, because different orders can give different values that are all valid.
     fn essence(&self) -> Vec<(Row, Bytes, Ballot)> {
         let rows = self.0.iter();
         rows.map(|(row, r)| (row.clone(), r.state.to_record(), r.chosen))

@@ -29,14 +29,14 @@ fn written_cluster(rules: Rules) -> Play {
     play
 }
 
-/// The findings of the audits of all running nodes.
+/// The inconsistencies that `Replica::audit` finds in the stores of all running nodes.
 fn audits(play: &Play) -> Vec<String> {
     let machines = play.cluster.machines.values();
     let audits = machines.filter_map(|it| Some(it.replica.as_ref()?.audit(&it.disk).unwrap()));
     audits.flatten().collect()
 }
 
-/// The rows, slots and log entries of `registers` at `c1`.
+/// The number of rows, acceptor records and log entries that `c1` stores for the keyspace `registers`.
 fn records_at_leaver(play: &Play) -> usize {
     let (disk, mut count) = (&play.cluster.machines[&LEAVER].disk, 0);
     for family in [Family::Data, Family::Slot, Family::Log] {

@@ -38,8 +38,8 @@ fn eventual_write_eventual_read() {
     ]);
 }
 
-/// Promised: a session that kept the token of an eventual write reads it in every region.
-/// Permitted: without the token, a session that moves to another region goes back in time.
+/// Promised: a session that kept the token of an eventual write reads it in every region. Permitted: without the token, a client that
+/// moves to another region reads an older value.
 #[test]
 fn eventual_write_session_read() {
     play(&[
@@ -124,8 +124,9 @@ fn session_write_session_read() {
     ]);
 }
 
-/// Promised: the session's own strong reads always show its writes: they wait for the token, then
-/// absorb. Permitted: a strong read without the token whose quorum lacks the write misses it.
+/// Promised: a session's strong reads always show its writes. Such a read waits until its replica has the writes in the session token,
+/// and then merges them into the chosen value. Permitted: a strong read without the token misses the write if no replica in its quorum
+/// has the write.
 #[test]
 fn session_write_strong_read() {
     play(&[
@@ -175,8 +176,8 @@ fn strong_put_session_read() {
     ]);
 }
 
-/// Promised: linearizable. A strong read in any region that begins after the put was acknowledged
-/// shows it or a later one. Permitted: nothing else; without a majority the read is refused.
+/// Promised: linearizable. A strong read in any region that begins after the put was acknowledged shows that value or a later one. No
+/// anomaly is permitted: without a majority, the read is rejected.
 #[test]
 fn strong_put_strong_read() {
     play(&[
@@ -212,8 +213,8 @@ fn strong_cas_eventual_read() {
     ]);
 }
 
-/// Promised: the session sees its compare-and-set in every region. After a failed one, it sees the value that failed the condition.
-/// Permitted: another session does not see it yet.
+/// Promised: the session sees its compare-and-set in every region. After a failed compare-and-set, the session sees the value that failed
+/// the condition. Permitted: another session does not see the write yet.
 #[test]
 fn strong_cas_session_read() {
     play(&[
@@ -234,8 +235,8 @@ fn strong_cas_session_read() {
     ]);
 }
 
-/// Promised: linearizable; of two compare-and-sets on one version exactly one succeeds, the other is
-/// a linearized read. Permitted: nothing else.
+/// Promised: linearizable. Of two compare-and-sets on one version, exactly one succeeds, and the other acts as a linearizable read. No
+/// anomaly is permitted.
 #[test]
 fn strong_cas_strong_read() {
     play(&[
@@ -248,7 +249,8 @@ fn strong_cas_strong_read() {
         ("c get registers/k level=strong", "value v2"),
         ("c cas registers/k etag:f v3 level=strong", "written"),
         ("b get registers/k level=strong", "value v3"),
-        // An eventual write that the quorum knows makes the condition fail: it is absorbed first.
+        // An eventual write that the quorum knows is merged into the chosen value before the condition is checked, so the condition
+        // fails.
         ("a put registers/k v4 level=eventual", "written"),
         (
             "a cas registers/k value:v3 v5 level=strong",
@@ -258,7 +260,7 @@ fn strong_cas_strong_read() {
     ]);
 }
 
-/// The documentation lists every error reason, and the test of every cell.
+/// The documentation lists every error reason, and names the test for every pair of write level and read level.
 #[test]
 fn the_documentation_lists_every_error_reason_and_level_pair() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -78,7 +78,7 @@ fn put_all(play: &mut Play, node: NodeId, sessions: Range<u64>) -> Vec<Option<An
     answers
 }
 
-/// The records in the column family of slots.
+/// The records in the column family `Slot`, which holds the acceptor state of each row.
 fn slots(play: &Play, node: NodeId) -> Vec<Bytes> {
     let (disk, mut records) = (&play.cluster.machines[&node].disk, Vec::new());
     let mut visit = |_: &[u8], record| {
@@ -162,7 +162,8 @@ fn the_bytes_of_a_strong_put_do_not_grow_with_the_request_ids_of_its_row() {
         let few = cost_of_a_put(options, writers, 32);
         let full = cost_of_a_put(options, writers, DEDUP_SESSIONS_MAX as u64);
         println!("{options}: sent and stored {few:?} with few IDs, {full:?} with a full table");
-        // The table is more than 16 times as large. A full table also evicts an entry, which changes a second page.
+        // The full table of request IDs is more than 16 times as large, but the cost of a put may grow only slightly. The limit on stored
+        // bytes is higher, because a put into a full table also evicts an entry, which rewrites a second page of the table.
         assert!(full.0 < few.0 * 3 / 2, "{options}: {few:?}, {full:?}");
         assert!(full.1 < few.1 * 5 / 2, "{options}: {few:?}, {full:?}");
     }
@@ -207,7 +208,7 @@ fn is_stored_in_format_2(play: &Play) -> bool {
 }
 
 #[test]
-fn request_ids_are_paged_only_after_the_upgrade_to_format_3() {
+fn request_ids_are_stored_in_separate_pages_only_after_the_upgrade_to_format_3() {
     let mut play = cluster(Rules::default(), "format=2");
     let first = put_all(&mut play, A, 1..21);
     assert!(is_stored_in_format_2(&play));
@@ -231,7 +232,7 @@ fn tombstone_collection_deletes_the_pages_of_request_ids() {
     assert_eq!(retry.reason, Reason::UnknownOutcome);
 }
 
-/// A cluster whose register has one strong version left.
+/// A cluster whose register is one write away from the maximum *strong version*, its 32-bit count of strong writes.
 fn at_last_version(rules: Rules) -> Play {
     let mut play = cluster(rules, "deleted=1s");
     put(&mut play, A, 1).unwrap();
@@ -253,7 +254,7 @@ fn at_last_version(rules: Rules) -> Play {
     play
 }
 
-/// Whether a strong write replaces a value at the last strong version whose timestamp is ahead of the writer's clock.
+/// Whether a strong write still replaces a value that has the maximum strong version and a timestamp ahead of the writer's clock.
 fn replaces_a_later_timestamp(rules: Rules) -> bool {
     let mut value = StrongValue::default();
     let stamp = Stamp {

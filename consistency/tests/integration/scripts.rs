@@ -137,7 +137,7 @@ fn every_script_shows_what_it_claims() {
     for file in files {
         let name = name_of(&file);
         let written = std::fs::read_to_string(&file).unwrap();
-        // A panic does not name its script, and must not hide the results of the other scripts.
+        // Catch a panic, so that the failure names its script and the other scripts still run.
         let Ok(now) = catch_unwind(AssertUnwindSafe(|| played_under(rules, &written))) else {
             writeln!(wrong, "{name} panicked").unwrap();
             continue;

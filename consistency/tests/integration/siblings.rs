@@ -165,7 +165,8 @@ proptest! {
         prop_assert_eq!(history.nodes[0].values(), history.expected(0));
     }
 
-    /// The oracle has no blind writes, so each write replaces all values at its node.
+    /// Compares siblings with `MVReg` of the `crdts` crate. `MVReg` has no blind writes, so each write here replaces all values at its
+    /// node.
     #[test]
     fn siblings_agree_with_mvreg(steps in vec((0..NODES, 0..=NODES), 0..60)) {
         let mut ours: Vec<Node> = (0..NODES).map(|_| Node::new()).collect();
@@ -211,7 +212,7 @@ fn seen(state: &State) -> Seen {
 }
 
 #[test]
-fn a_full_row_accepts_only_writes_that_replace_siblings() {
+fn a_row_at_its_sibling_limit_accepts_only_writes_that_replace_siblings() {
     let mut state = State::Siblings(Siblings::default());
     for number in 1..=SIBLINGS_MAX as u64 {
         state = written(&state, number, 1, &Seen::default()).unwrap();

@@ -1,4 +1,7 @@
 //! Properties of sketches: for any two sets, few symbols reveal exactly their difference, and random bytes are rejected.
+//!
+//! An *item* is the hash of one row in one state. A *sketch* summarizes a set as a sequence of *symbols*, each of which is the sum of
+//! some items.
 
 #[cfg(test)]
 mod sketches {
@@ -40,8 +43,8 @@ mod sketches {
         symbols
     }
 
-    /// Decodes like a replica: first from the kept symbols, then from further passes over all items. Also returns the number of symbols
-    /// used.
+    /// Decodes like a replica: first from the symbols that a replica updates with every write, and then from further symbols that need
+    /// another pass over all items. Also returns the number of symbols used.
     fn reconcile(
         here: &BTreeSet<Item>,
         there: &BTreeSet<Item>,
@@ -221,7 +224,8 @@ mod sketches {
 
     #[test]
     fn an_endless_decoding_cycle_is_reported_as_damage() {
-        // The first symbol, which contains every item, is empty, but a later symbol has an item.
+        // Clear the sum of the first symbol, which must contain every item, while a later symbol still has an item. The decoder then
+        // alternately removes and adds that item.
         let one = symbols(&rows(0..1), 0..3);
         let record = one.part(0..1).to_record();
         let without = damaged(&one, &record[record.len() - 17..]);

@@ -52,7 +52,8 @@ fn replicas_of(topology: &Topology, shard: ShardId) -> Vec<NodeId> {
     topology.replicas(shard).remove(&REGION).unwrap_or_default()
 }
 
-/// Whether the chosen nodes are spread evenly: a zone may be two or more behind another only if all of its nodes are chosen.
+/// Whether the chosen nodes are spread evenly: the numbers of chosen nodes in any two zones differ by at most one, unless all nodes of
+/// the zone with fewer are chosen.
 fn is_even(zones: &Zones, chosen: &[NodeId]) -> bool {
     let count = |zone: &Vec<NodeId>| zone.iter().filter(|it| chosen.contains(it)).count();
     let most = zones.iter().map(count).max().unwrap();
@@ -151,7 +152,7 @@ fn removing_a_node_from_a_zone_moves_only_its_own_replicas() {
 }
 
 #[test]
-fn zones_of_equal_size_give_every_node_a_similar_share() {
+fn zones_of_equal_size_give_every_node_a_similar_number_of_shards() {
     for (count, replicas) in [(3, 3), (4, 3), (2, 3), (3, 1)] {
         let zone = |zone: u16| (0..3).map(|at| NodeId(at * count + zone)).collect();
         let topology = topology((0..count).map(zone).collect(), replicas, 4096);
@@ -169,7 +170,7 @@ fn zones_of_equal_size_give_every_node_a_similar_share() {
 }
 
 #[test]
-fn a_change_of_zones_starts_a_move_that_can_be_rolled_back() {
+fn a_change_of_zones_starts_a_rebalancing_that_can_be_rolled_back() {
     let nodes = |numbers: &[u16]| numbers.iter().copied().map(NodeId).collect::<Vec<_>>();
     let before = topology(vec![nodes(&[0, 1, 2, 3])], 3, 16);
     let after = topology(vec![nodes(&[0, 1]), nodes(&[2]), nodes(&[3])], 3, 16);

@@ -1,5 +1,5 @@
-//! Encrypted backups. One random key encrypts all pages. A key provider wraps that key, and the plan stores the wrapped
-//! key.
+//! Encrypted backups. One random key encrypts all pages. A key provider wraps that key. The wrapped key is stored in the *plan*, the file
+//! that describes what is backed up.
 //!
 //! Checksums cover the encrypted bytes, so `verify` does not need the key. A page's authentication tag also covers the
 //! name of its file.
@@ -39,7 +39,7 @@ impl Key {
         Ok(Key(Some(Cipher::new(&secret))))
     }
 
-    /// Unwraps the key of a plan. `option` is the option that sets the provider, for error messages.
+    /// Unwraps the key of a plan. `option` is the name of the flag or setting that selects the provider, for use in error messages.
     ///
     /// # Errors
     /// If the provider is missing, is not needed, fails or has another key.
@@ -57,8 +57,8 @@ impl Key {
         }
     }
 
-    /// Encrypts a page for storage, if there is a key. A page that was damaged in transit is returned unchanged, so that the
-    /// encoder rejects it.
+    /// Encrypts a page for storage, if there is a key. A page that was damaged in transit is returned unchanged, so that `ShardEncoder`
+    /// still sees the checksum mismatch and rejects the page.
     pub fn encrypt(&self, file: &str, page: &ShardPage) -> ShardPage {
         let mut stored = page.clone();
         if let Some(cipher) = self

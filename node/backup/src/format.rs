@@ -55,14 +55,17 @@ pub struct Plan {
     pub id: u64,
     /// The ID of the source cluster.
     pub cluster_id: String,
-    /// The nodes that responded, with their incarnations. The incarnations distinguish this cluster from another cluster with the same ID.
+    /// The nodes that responded, with their incarnations. An *incarnation* is a random number that changes when a node loses its data.
+    /// The incarnations distinguish this cluster from another cluster with the same ID.
     pub nodes: BTreeMap<String, u32>,
-    /// In a salvaged backup, which has no `nodes`: incarnations that the cluster's nodes may have.
+    /// Set only in a salvaged backup, which has no `nodes`: the incarnations found in the damaged store. A restore recognizes the
+    /// original cluster by them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub incarnations: BTreeSet<u32>,
     /// The keyspaces in the backup.
     pub keyspaces: Vec<Keyspace>,
-    /// Whether each shard was read from all remaining replicas, with their undecided writes, instead of from one replica.
+    /// Whether each shard was read from all remaining replicas, instead of from one replica. Such a backup includes strong writes that
+    /// were accepted but are not known to be chosen.
     #[serde(default)]
     pub recovered: bool,
     /// If the pages are encrypted, their key as the provider wrapped it, in base64.
@@ -81,7 +84,7 @@ pub struct Keyspace {
     pub value_type: String,
     /// The number of shards.
     pub shards: u32,
-    /// The keyspace's regions if it is restricted, and otherwise empty.
+    /// The keyspace's regions if residency restricts its data to them, and otherwise empty.
     #[serde(default)]
     pub restricted_to: Vec<String>,
     /// The parent keyspace if this keyspace is a part, and otherwise empty.
@@ -99,7 +102,7 @@ pub struct Manifest {
     /// The plan with which the backup was started.
     #[serde(flatten)]
     pub plan: Plan,
-    /// One note for each shard, in order.
+    /// The description of each shard's file, in order.
     pub files: Vec<Note>,
 }
 
@@ -176,7 +179,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether the keyspace is restricted, or encrypted per subject.
+    /// Whether residency restricts the keyspace to its regions, or its values are encrypted per data subject.
     pub fn is_protected(&self) -> bool {
         !self.restricted_to.is_empty() || !self.encrypted_by.is_empty()
     }
@@ -244,7 +247,7 @@ impl TextFormat {
         format!("hansa {}, format ", self.kind)
     }
 
-    /// Returns the contents of a file.
+    /// Encodes a value as the contents of a file with this format version.
     ///
     /// # Errors
     /// If the value cannot be represented as JSON.

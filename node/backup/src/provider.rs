@@ -258,7 +258,8 @@ mod tests {
         let is_outage = |provider: &Provider| provider.unwrap(b"wrapped").unwrap_err().is_outage();
         assert!(is_outage(&Provider::File(path.clone())));
         assert!(is_outage(&Provider::Command("/bin/false".into())));
-        // A shell pipeline prints nothing and exits with code 0 when its first program fails.
+        // A command that succeeds without output also counts as an outage, because a shell pipeline behaves that way when its first
+        // program fails.
         assert!(is_outage(&Provider::Command("/bin/true".into())));
 
         assert!(!is_outage(&Provider::Command(path.clone())));

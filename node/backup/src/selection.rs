@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn selection_covers_parts_and_never_the_keys_of_subjects() {
+    fn selection_includes_the_parts_of_a_keyspace_but_never_encryption_keys() {
         let keyspace = |name: &str, r#type: &str, part_of: &str| KeyspaceInfo {
             name: name.to_owned(),
             r#type: r#type.to_owned(),

@@ -53,12 +53,12 @@ impl KeyShard {
     /// # Errors
     /// If no replica sent a page, or if a page is damaged.
     pub fn finish(mut self) -> Result<Vec<ShardPage>, KeyShardError> {
-        // A replica without rows also sends a page.
+        // Even a replica without rows sends a page, so having no pages means that no replica responded.
         if self.pages.is_empty() {
             return Err(KeyShardError::NoReplica);
         }
         self.pages.extend(self.accepted.pages());
-        // The joined pages get new checksums, so the receiving node could not detect earlier damage.
+        // Verify the checksums here. The joined pages get new checksums, so the receiving node could not detect earlier damage.
         if self.pages.iter().any(|it| xxh3_64(&it.page) != it.check) {
             return Err(KeyShardError::Damaged);
         }

@@ -1,4 +1,5 @@
-//! Chooses among the undecided strong writes that several replicas of a shard report.
+//! Chooses among the undecided strong writes that several replicas of a shard report. A write is *undecided* if a replica has accepted
+//! it, but does not know whether it was chosen.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use hansa_proto::v1::ShardPage;
 pub struct Accepted(BTreeMap<Bytes, (Bytes, ShardPage)>);
 
 impl Accepted {
-    /// Keeps the page of an undecided write, and returns any other page.
+    /// Returns the page if it is an ordinary page. If it holds an undecided write, returns `None`, and keeps the page if its ballot is
+    /// the highest so far for its row.
     pub fn hold_back(&mut self, page: ShardPage) -> Option<ShardPage> {
         let Some(undecided) = page.undecided.clone() else {
             return Some(page);

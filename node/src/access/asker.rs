@@ -59,7 +59,7 @@ struct Account {
     name: Arc<str>,
     user: User,
     offline: Option<Duration>,
-    /// All connections of the user share one queue.
+    /// Selects the queue in which the user's requests wait. All connections of the user share that queue.
     caller: Caller,
     /// The state of the rate limiter (generic cell rate algorithm): the time up to which the user's rate is used up, in nanoseconds
     /// on the monotonic clock.
@@ -245,7 +245,8 @@ impl Asker {
         }
     }
 
-    /// The smallest overlap of two sets that may be reported to the caller, according to the caller's most permissive grant.
+    /// The smallest number of elements shared by two sets that an overlap query may report to the caller, according to the caller's most
+    /// permissive grant.
     pub(crate) fn min_overlap(&self, names: &Names, need: Need<'_>) -> u32 {
         let Rights::Of(users, at) = &self.rights else {
             return OVERLAP_LEAST;

@@ -15,7 +15,7 @@ use crate::settings::Names;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
-    /// Read single rows, and compare them.
+    /// Read single rows, and use their values in conditions.
     Get,
     /// List rows, members and fields.
     Scan,
@@ -136,7 +136,8 @@ pub struct Grant {
     /// Only in keyspaces that are stored in no regions other than these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
-    /// The smallest overlap of two sets that `Kv.Overlap` reports. Overrides [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
+    /// The smallest number of elements shared by two sets that `Kv.Overlap` reports. Overrides
+    /// [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
 }

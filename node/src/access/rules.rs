@@ -144,7 +144,7 @@ impl Rules {
     /// # Errors
     /// If the JSON is invalid or has another format version.
     pub fn from_json(bytes: &[u8]) -> Result<Rules, String> {
-        /// These fields are required. Otherwise `{}` would mean that there are no rules.
+        /// The fields that the JSON must have. `Rules` has defaults for all fields, so without this check `{}` would parse as "no rules".
         #[derive(Deserialize)]
         struct Head {
             format: u32,

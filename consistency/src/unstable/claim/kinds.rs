@@ -147,8 +147,8 @@ fn relayed() -> Message {
     }))
 }
 
-/// Returns an example of the next kind of message. A new kind does not compile until it is added here, so it gets
-/// tested.
+/// Given a message of one kind, returns an example of the next kind, or `None` after the last kind. The test calls this repeatedly to
+/// visit the kinds of message.
 fn next(message: &Message) -> Option<Message> {
     let (vote, ballot, origin, shard) = (vote(), Ballot::ZERO, ORIGIN, SHARD);
     Some(match message {
@@ -263,7 +263,7 @@ fn next(message: &Message) -> Option<Message> {
     })
 }
 
-/// Continues [`next`] for the messages that come in pages.
+/// Continues [`next`] for the remaining kinds of message.
 fn next_of_pages(message: &Message) -> Option<Message> {
     let (ballot, shard) = (Ballot::ZERO, SHARD);
     Some(match message {

@@ -1,6 +1,6 @@
 //! The updates of a counter that has a time to live.
 //!
-//! Each actor has one [`Contribution`]: its totals, and the interval from its first update until its last update expires.
+//! Each actor (writer) has one [`Contribution`]: its totals, and the interval from its first update until its last update expires.
 //! Overlapping intervals form a *run*. Only the last run counts, and the counter expires at the end of that run.
 //!
 //! For example, with a time to live of 10, A adds 5 at time 0 and B adds 1 at time 8. The value is 6 until time 18. If C adds 2 at

@@ -1,7 +1,7 @@
 //! The expiry of a set element.
 //!
-//! Each add has its own expiry time, and the element expires with its last live add. An add replaces the adds that it has observed,
-//! so adding an element again restarts its time to live.
+//! Each add has its own expiry time. An add is *live* until a remove cancels it, and the element expires with its last live add. An add
+//! replaces the adds that it has observed, so adding an element again restarts its time to live.
 //!
 //! The element also records the timestamp of its latest write. A merge drops the adds that expired by that time. An expired add
 //! therefore has no effect after the next write, even if the writer had not seen the add.
@@ -15,7 +15,8 @@ use crate::value::{Actor, Element, raise};
 /// The expiry times of an element's live adds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::value) struct AddExpiries {
-    /// The number and the expiry time of each actor's live add. An add without an entry never expires.
+    /// For each writer, the ID of its live add (a log position or a strong version) and the add's expiry time. An add without an entry
+    /// never expires.
     by_actor: BTreeMap<Actor, (u64, Hlc)>,
     /// The timestamp of the latest add or remove.
     written_at: Hlc,

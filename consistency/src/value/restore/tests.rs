@@ -57,7 +57,7 @@ fn undo_of_a_register_overrides_writes_in_the_window_but_not_later_writes() {
     assert_eq!(merged(&[&after, &undo, &later]).values(), ["later"]);
     assert_eq!(merged(&[&after, &later, &undo]).values(), ["later"]);
 
-    // After the tombstone was collected, a write no longer knows of the row's strong writes.
+    // After the tombstone was collected, a later write has strong version 0. It must still win over the undo.
     let undo = restorer().revert(&after, Some(&before), true).unwrap();
     let later = register(0, 201, Some("later"));
     assert_eq!(merged(&[&undo, &later]).values(), ["later"]);
@@ -123,7 +123,7 @@ fn undo_can_raise_a_quota_but_cannot_lower_a_quota_or_a_distinct_count() {
 }
 
 #[test]
-fn copy_does_not_cancel_the_first_writes_of_a_new_keyspace() {
+fn restored_state_does_not_cancel_the_first_writes_of_a_new_keyspace() {
     let mut element = Element::added(dot(500));
     element.merge(&Element::strongly_added((9, Ballot::ZERO, 0)));
     let State::Element(copy) = restorer().copy(&State::Element(element)) else {
@@ -146,7 +146,7 @@ fn copy_does_not_cancel_the_first_writes_of_a_new_keyspace() {
 }
 
 #[test]
-fn copy_keeps_expiry_times_and_unusual_totals() {
+fn restored_state_keeps_its_expiry_time_and_a_zero_or_overflowed_total() {
     let writer = Writer {
         actor: Actor::Origin(NODE),
         now: Hlc::from_ms(50),

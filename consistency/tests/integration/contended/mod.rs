@@ -1,8 +1,12 @@
 //! The latency of strong writes, measured exactly in virtual time.
 //!
-//! When every region repeatedly writes the same key, no writer starves, and half of all writes take at most three round
-//! trips to the writer's nearest quorum. When only one region writes a key, a write takes one round trip, regardless of
-//! the number of regions and nodes.
+//! When every region repeatedly writes the same key, no writer starves, and half of all writes take at most three round trips to the
+//! writer's nearest quorum. When only one region writes a key, a write takes one round trip, regardless of the number of regions and
+//! nodes.
+//!
+//! A write's *path* is the way in which it was chosen. On the path `Delegated`, the nearest other region executes the write. On the path
+//! `Repeated`, the writer uses a ballot that it reserved during its previous write. On a contended key, one node *combines* the writes of
+//! several nodes in its own proposals.
 
 use std::time::Duration;
 
@@ -167,7 +171,7 @@ fn no_region_starves_on_a_contended_key() {
             let (p50, longest) = (took[took.len() / 2], took[took.len() - 1]);
             let what = format!("{shape:?}, {clients} clients, {bytes} bytes, region {region}");
             assert!(p50 <= Duration::from_millis(3 * nearest), "{what}: {p50:?}");
-            // With more coordinators, it takes longer until one of them combines all writes.
+            // Larger clusters get a higher limit, because more nodes compete before one of them combines all writes.
             let bar = match shape {
                 THREE => 1000,
                 FIVE_OF_THREE => 2000,
@@ -199,14 +203,15 @@ fn writes_take_one_round_trip_again_after_contention_from_other_regions_ends() {
 
 #[test]
 fn the_last_writer_of_a_key_writes_it_again_in_one_round_trip() {
-    // The first write is delegated where possible.
+    // `prepared` is the number of writes per region that need a second round trip for a prepare phase: the first write, unless it can be
+    // delegated.
     for (shape, bytes, prepared) in [(FIVE, 9, 1), (THREE_OF_THREE, 9, 0), (THREE, 300_000, 1)] {
         let mut load = Load::new(shape, 1, bytes);
         load.keys = Keys::OfRegions;
         load.run(Duration::from_secs(10), |_| true);
         for (region, nearest) in shape.2.iter().enumerate() {
             let took = load.took(region);
-            // Allow for one loop step and for hops within the region, including those of a delegated batch.
+            // Allow 5 ms extra for one iteration of the load loop and for hops within a region, including those of a delegated write.
             let bar = Duration::from_millis(nearest + 5);
             let slower = took.iter().filter(|took| **took > bar).count();
             assert_eq!(slower, prepared, "{shape:?}, region {region}");
@@ -232,7 +237,8 @@ fn a_new_writer_of_a_key_also_takes_one_round_trip() {
     }
 }
 
-/// With randomly chosen keys, the wait for an earlier write explains the 99th percentile of write latency.
+/// A write waits if its node is still running an earlier write to the same key. In a load with randomly chosen keys, this wait explains
+/// the 99th percentile of write latency.
 #[test]
 fn a_write_takes_one_round_trip_and_waits_for_at_most_one_earlier_write_at_its_node() {
     let mut load = Load::new(THREE, 8, 9);

@@ -74,7 +74,8 @@ fn assert_survivors_get_all_entries(shards: u16, logs: &[Log]) {
     }
 }
 
-/// The shards 0 and 16 share a digest. The cases include every way in which their differences are equal or opposite.
+/// Anti-entropy compares one digest per group of shards, and shards 0 and 16 are in the same group. The cases include equal and opposite
+/// differences in the two shards, which could cancel out in that digest.
 #[test]
 fn anti_entropy_finds_every_combination_of_differences_in_one_group_of_shards() {
     let names = WRITERS.map(|writer| [(writer, 0), (writer, 16)]).concat();

@@ -1,7 +1,7 @@
 //! Replicas that differ in many places at once end with the merge of their data, although the writers of that data never return.
 //!
-//! Differences can cancel each other in a digest or a sketch, and a fix for one can hide the next. A running writer would hide such faults,
-//! because it announces its log positions itself.
+//! Differences can cancel each other in a digest or a sketch, and repairing one difference can hide the next. The tests stop the writers,
+//! because a running writer announces its log positions and would thereby mask such bugs.
 //!
 //! `logs.rs` tests anti-entropy on differing logs, and `rows.rs` tests repair on differing rows. Both compute the expected result without
 //! the core's merge functions.

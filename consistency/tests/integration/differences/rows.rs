@@ -1,5 +1,6 @@
-//! Replicas have different versions of many rows, which no log contains. A *sweep* is one repair pass over all rows. The tests limit
-//! the number of sweeps, because an extra sweep could hide that an earlier sweep skipped a row.
+//! Tests repair on replicas that have different versions of many rows, although no log contains those versions. A *sweep* is one repair
+//! pass over all rows, and its *leader* is the replica that starts it. The tests limit the number of sweeps, because an extra sweep could
+//! hide that an earlier sweep skipped a row.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -225,7 +226,8 @@ proptest! {
 fn repair_converges_with_differences_below_and_above_the_capacity_of_each_sketch_size() {
     let versions = [[1, 0, 0], [0, 1, 0], [1, 2, 0], [6, 3, 0], [5, 4, 0]];
     let (first, most) = (REPAIR_SYMBOLS_FIRST as usize, REPAIR_SYMBOLS_MAX as usize);
-    // Three of five rows differ on both sides, and count twice in a sketch. The counts of symbols wrap around at 256.
+    // Three of every five rows exist on both replicas in different versions, so they count as two differences in a sketch. 160 rows
+    // therefore give 256 differences, at which the 8-bit counts in a sketch wrap around.
     for count in (1..=first).chain([160, 320, most / 4, most]) {
         let rows = versions.into_iter().cycle().take(count);
         let rows = rows.map(|versions| Copies {

@@ -1,7 +1,8 @@
 //! The cost of finding and repairing rows that differ.
 //!
-//! The tests add and remove rows directly on the disks, without notifying the replicas. The byte counts cover the
-//! repair messages, excluding the rows themselves.
+//! The tests add and remove rows directly on the disks, without notifying the replicas. The byte counts cover the repair messages,
+//! excluding the rows themselves. The *leader* is the replica that starts the repair. The replicas find the differing rows by exchanging
+//! *symbols*, which are sums of row hashes (see `sketch.rs` in the core).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -106,8 +107,9 @@ fn bytes_to_find(first: u32, differing: u32) -> u64 {
 #[test]
 fn the_cost_of_a_comparison_is_proportional_to_the_differing_rows() {
     assert!(bytes_to_find(0, 0) <= 450);
-    // With ten differing rows, two in five comparisons need more symbols, so the median needs many samples. The goal is 40 bytes per row
-    // from 100 rows up, which is missed by a few percent.
+    // Check the median of 25 runs, because the cost varies: with ten differing rows, two in five comparisons must request additional
+    // symbols. The limit is 48 bytes per differing row, because repair misses its goal of 40 bytes (for 100 or more rows) by a few
+    // percent.
     for (differing, bar) in [(10, 48), (100, 48), (1000, 48)] {
         let mut costs: Vec<u64> = (0..25)
             .map(|set| bytes_to_find(set * 10_000, differing))

@@ -18,7 +18,7 @@ enum Asked {
     Write(i64),
 }
 
-/// The sum of a set of writes.
+/// Lower and upper bounds for the total amount of a set of writes.
 #[derive(Default)]
 struct Sum {
     /// The writes that definitely took effect.

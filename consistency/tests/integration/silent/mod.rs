@@ -34,7 +34,7 @@ fn a_strong_read_does_not_wait_for_an_unresponsive_region() {
         for (region, (nearest, detour)) in (0..).zip(detours) {
             let mut cluster = Cluster::new(Rules::default(), regions, nodes);
             let node = NodeId(region * nodes);
-            // The last write is made in the region that stops responding, so only its votes are newer.
+            // Make the last write in the region that will stop responding, so that the read must confirm the value without its writer.
             let writer = NodeId(nearest * nodes);
             let put = Command::Put(row.clone(), vec![7].into());
             ask(&mut cluster, writer, put);

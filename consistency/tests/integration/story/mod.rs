@@ -14,7 +14,7 @@ use super::support::cluster::Cluster;
 /// The steps of a story, as (node, action, number).
 pub(super) type Steps = Vec<(usize, u8, usize)>;
 
-/// Sets the number of stories per test. Failing stories are printed instead of being saved in the source tree.
+/// The proptest settings, with the number of stories per test. Failing stories are printed instead of being saved in the source tree.
 pub(super) fn config() -> ProptestConfig {
     ProptestConfig {
         cases: 24,

@@ -1,4 +1,7 @@
-//! The cluster: nodes with replicas, disks and clocks, and the loop that moves time.
+//! The cluster: nodes with replicas, disks and clocks, and the loop that advances virtual time.
+//!
+//! A node is *frozen* while a test suspends its disk syncs. When a node learns that its region was evicted, its store is *outdated*: the
+//! node sets that store aside, starts on an empty store, and later merges the old store's late writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -34,7 +37,7 @@ pub(crate) struct Machine {
     /// `None` while it is down.
     pub(crate) replica: Option<Replica>,
     pub(crate) disk: Disk,
-    /// An earlier copy of the disk, with the start number at that time.
+    /// An earlier copy of the disk, with the node's start number at that time. The start number increases with each restart.
     copy: Option<(Disk, u64)>,
     /// The offset of the node's wall clock.
     pub(crate) skew_ms: i64,
@@ -92,12 +95,13 @@ impl Machine {
         disk.get(Family::Data, row.as_bytes()).expect("whole")
     }
 
-    /// Restores the store from the copy, and keeps the current identity file.
+    /// Restores the store from the copy, but keeps the current start number. On a real node, that number is in the identity file, outside
+    /// the store.
     pub(crate) fn rewind(&mut self) {
         (self.disk, _) = self.copy.take().expect("a copy was taken");
     }
 
-    /// Restores the whole copy.
+    /// Restores both the store and the start number from the copy.
     pub(crate) fn restore(&mut self) {
         (self.disk, self.start) = self.copy.take().expect("a copy was taken");
     }
@@ -130,7 +134,7 @@ pub(crate) struct Cluster {
 /// The format that all nodes of a cluster read unless a script says otherwise.
 pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_4;
 
-/// How long a node votes before the late writes from its outdated store are merged.
+/// The delay between a node's return to the `voting` state and the merge of the late writes from its outdated store.
 const MERGED_AFTER: Duration = Duration::from_secs(3);
 
 /// One-way latencies between regions, in microseconds.
@@ -343,7 +347,7 @@ impl Cluster {
         let machine = self.machines.get_mut(&node).expect("a node of the cluster");
         let records = outliving(&machine.disk, node, &eviction).expect("the disk is whole");
         let old = std::mem::take(&mut machine.disk);
-        // A store is set aside only once. A copy of it that is restored later is not merged again.
+        // Set aside only one store per eviction, so that a copy of the old store that is restored later is not merged again.
         if machine.renewed < eviction.at {
             machine.renewed = eviction.at;
             machine.aside.push((old, eviction.known));

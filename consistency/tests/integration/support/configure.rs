@@ -1,11 +1,11 @@
-//! The script commands for the configuration.
+//! The script commands for the configuration. A *stage* is a stage of a rebalancing: `learning`, `joint` or `moved`.
 //!
 //! ```text
 //! cluster keyspaces=1                      the topology files have only the first keyspace
 //! propose NODE WORD keyspaces=N            proposes a version described by WORD, with N keyspaces; by default as many as now
 //! propose .. keyspaces=N homes=N           places the new keyspaces in the first regions only
 //! propose NODE WORD purge=N                purges the keyspace with that number
-//! levels NODE                              proposes other default levels; as a first version, it leaves the topology to the files
+//! levels NODE                              proposes other default levels; if this is the first version, the topology files still apply
 //! configurations                           prints the version and description that each node knows
 //! found NODE,NODE.. shards=N               after `cluster nodes=N`: starts a new cluster of these nodes, with one replica per region
 //! move NODE NODE,NODE.. lose=NODE          the first node proposes a topology of the listed nodes; `lose` force-removes a node
@@ -17,7 +17,7 @@
 //! move .. zones=NODE+NODE,NODE..           assigns the nodes of one region to these zones
 //! join NODE                                starts a new node with the newest configuration that any node knows
 //! join NODE incarnation=N                  sets its incarnation, for a node that reuses the number of a removed node
-//! until NODE STAGE                         waits up to 30 s until the node knows this stage; `none` is the end of the move
+//! until NODE STAGE                         waits up to 30 s until the node knows this stage; `none` is the end of the rebalancing
 //! stages                                   prints the stage that each node knows, with `*` if the stage still waits for nodes
 //! absences NODE                            prints the absent nodes and those that missed a stage, as known to that node
 //! ```

@@ -10,7 +10,7 @@
 //! cluster deleted=1s                       the age at which tombstones are collected
 //! cluster ttl=10s                          the time to live of `counters`, `sets` and `maps`
 //! cluster history=60m history_bytes=400    the age limit and size limit of the change history
-//! cluster format=1, upgrade                some node reads only that format; upgrades the last node
+//! cluster format=1, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
 //! NODE get|delete KEY                      sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                          incr KEY N, add|remove|contains KEY ELEMENT, members KEY
 //!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
@@ -31,7 +31,7 @@
 //!      &LABEL                              does not wait; the outcome is printed when it arrives
 //! save NODE KEY                            saves the row like a backup, which survives `cluster`; sets: KEY ELEMENT
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
-//! merge_token SESSION OTHER            merges the token of OTHER into that of SESSION
+//! merge_token SESSION OTHER                merges the token of OTHER into that of SESSION
 //! tick TIME                                advances time
 //! cut A>B, cut A-B                         silently drops messages, in one direction or both
 //! down A-B, isolate NODE, heal             breaks connections and notifies both ends; restores all links
@@ -42,7 +42,7 @@
 //! freeze NODE, sync NODE                   suspends the disk's syncs; resumes them
 //! crash NODE, start NODE                   ends the process, which loses unsynced writes; starts it again
 //! destroy NODE                             destroys the stopped node's disk
-//! discard NODE KEY, discard_log NODE KEY  the stopped node discards the key's damaged shard, or only the shard's logs
+//! discard NODE KEY, discard_log NODE KEY   the stopped node discards the key's damaged shard, or only the shard's logs
 //! copy NODE, rewind NODE                   copies the disk; restores the store from the copy
 //! restore NODE                             restores the whole copy, including the identity file
 //! clock NODE +TIME, clock NODE -TIME       sets the offset of the wall clock
@@ -52,14 +52,14 @@
 //! revert NODE KEY                          resets the row to its version in the copy of the disk
 //! repair NODE, compare NODE                compares all rows with every peer and repairs them; only compares them
 //! repairs NODE                             prints the results of the comparisons for each peer
-//! show NODE KEY                            prints the stored row of the eventual view; sets: KEY ELEMENT
+//! show NODE KEY                            prints the row as the node stores it; sets: KEY ELEMENT
 //! changes, damage_entry                    see `readers.rs`
 //! conflicts NODE                           prints the node's conflict log
 //! logs NODE KEYSPACE                       prints how many logs of each writer the node knows
 //! stored NODE                              prints the bytes of the node's log entries, and of its other records
 //! status NODE                              prints the node's state
-//! digests                                  prints whether all eventual views are equal
-//! notes NAME..                             prints how often each note occurred since the last `notes`
+//! digests                                  prints whether all nodes store the same rows
+//! notes NAME..                             prints how often each named internal event occurred since the last `notes`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,7 @@ pub(crate) struct Play {
 }
 
 impl Play {
-    /// A cluster of three regions of one node, under these rules.
+    /// A cluster of three regions with one node each. `rules` selects the mutant to enable, if any.
     pub(crate) fn new(rules: Rules) -> Play {
         Play::of(
             ClusterSize {
@@ -690,7 +690,7 @@ impl Play {
         Vec::new()
     }
 
-    /// A row of a node's eventual view.
+    /// The row that the command names, and its stored record at the named node.
     fn stored(&self, words: &Words<'_>) -> (Row, Option<Record>) {
         let element = words.from(3).first().map(|word| words::bytes(word));
         let row = words::row(words.at(2), element.as_deref()).expect("a key");

@@ -110,7 +110,7 @@ impl Post {
         self.under_way.insert((left + latency, self.sent), mail);
     }
 
-    /// Breaks the inlet, if there is one. Messages in flight are lost, and queued bytes do not count as carried.
+    /// Breaks the link in `inlet`, if there is one. Messages in flight are lost, and queued bytes do not count as carried.
     pub(crate) fn break_inlet(&mut self, now: Duration) {
         let Some(inlet) = self.inlet.as_mut() else {
             return;

@@ -1,4 +1,5 @@
-//! The script commands for change streams.
+//! The script commands for change streams. A *feed* reads a keyspace's changes once for all readers at a node, and caches the latest
+//! pages.
 //!
 //! ```text
 //! changes NODE KEYSPACE READER         one read after that reader's cursor; a new reader starts now
@@ -60,7 +61,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Takes the same steps as a node's feed. Returns `None` if the feed must restart.
+    /// Advances the feed to the resolved timestamps in `tip`, with the same steps as a real node's feed. Returns `None` if the feed must
+    /// restart.
     fn go_to(&mut self, store: &dyn Reader, tip: &Arc<Tip>, room: usize) -> Option<()> {
         let (resolved, all) = (&tip.0, Filter::all(&tip.0));
         let from = self.tail.position(resolved)?;

@@ -142,7 +142,7 @@ pub(crate) fn conflict(conflict: &Conflict, name: &dyn Fn(NodeId) -> String) -> 
     )
 }
 
-/// A row of the eventual view, as stored.
+/// Formats a row's stored record.
 pub(crate) fn record(record: Option<&Record>) -> String {
     let Some(record) = record else {
         return "never written".to_owned();

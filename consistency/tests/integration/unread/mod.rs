@@ -15,7 +15,8 @@ use proptest::prelude::*;
 
 use super::story::{Fault, Outcome, Steps, Story, applied, config};
 
-/// The keyspace of siblings. With a wrong number, every write would be rejected and all stories would pass. The mutant test detects that.
+/// The keyspace of siblings. If this number were wrong, every write would be rejected and the main test would pass without checking
+/// anything. The mutant test at the end of this file would then fail.
 const SIBLINGS: KeyspaceId = KeyspaceId(6);
 
 type Values = BTreeSet<Bytes>;
@@ -103,7 +104,7 @@ impl Drafts {
             12 => self.story.happen(node, Fault::CrashedOrStarted),
             _ => self.run(Duration::from_millis(5 * number as u64 * number as u64)),
         }
-        // Some requests overlap.
+        // Advance time after most steps but not all, so that some requests overlap.
         if !number.is_multiple_of(4) {
             self.run(Duration::from_millis(1));
         }
