@@ -79,7 +79,7 @@ use self::sled::SledStore;
 /// double, and an element of 4096 bytes.
 pub const KEY_BYTES_MAX: usize = 13 * 1024;
 
-/// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that grouped records fit.
+/// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that a record that holds several user values fits.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// About how many bytes go into one batch of a checkpoint.
@@ -167,10 +167,10 @@ pub trait View: Send + Sync {
     }
 }
 
-/// The store of one node. One thread applies and syncs; any thread reads.
+/// The store of one node. Batches are applied and synced by one thread at a time, called the *commit thread*. Any thread may read.
 ///
-/// Every engine must support [`Store::checkpoint`], and the conformance suite tests it. The node does not call it, because backups
-/// consist of rows.
+/// Every engine must support [`Store::checkpoint`], and the conformance suite tests it. The node does not call it, because a backup exports
+/// rows instead of copying the store.
 pub trait Store: View + 'static {
     /// The store's engine.
     fn engine(&self) -> Engine;
@@ -203,8 +203,8 @@ pub trait Store: View + 'static {
         None
     }
 
-    /// An estimate of the bytes in the engine's files that were replaced, deleted or forgotten since the store was opened, as of the
-    /// last [`Store::housekeep`].
+    /// An estimate of the bytes in the engine's files that were replaced, deleted or passed to `Store::forget` since the store was opened,
+    /// as of the last [`Store::housekeep`].
     #[doc(hidden)]
     fn garbage_bytes(&self) -> u64 {
         0
@@ -275,7 +275,7 @@ pub trait Store: View + 'static {
         self.maintain().map(|()| true)
     }
 
-    /// Frees the memory and files that cost almost nothing to free, and updates the reserve of disk space. Call it about once a
+    /// Does the cheap, periodic cleanup: frees unneeded memory and files, and updates the reserve of disk space. Call it about once a
     /// second, and not on the commit thread.
     ///
     /// # Errors
@@ -327,7 +327,7 @@ pub struct Stats {
 /// A storage engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 pub enum Engine {
-    /// A log-structured merge tree with a journal. The default: it lost nothing in any test.
+    /// A log-structured merge tree with a journal. It is the default, because it lost no data in any test.
     #[default]
     Fjall,
     /// A log-structured B-tree. The adapter adds the syncs that the engine omits.
@@ -451,7 +451,7 @@ fn open_on_disk<R: raw::RawStore>(
     )))
 }
 
-/// Copies every record of `from` into `to` and makes it durable. Families keep their order.
+/// Copies every record of `from` into `to`, one family after another, and then syncs `to`.
 fn copy(from: &dyn View, to: &dyn Store) -> Result<(), StoreError> {
     for family in Family::ALL {
         let mut batch = Vec::new();

@@ -7,9 +7,9 @@
 //! a value:      0x01 | id 8 | ciphertext | tag 16       the tag covers keyspace and sort key
 //! ```
 //!
-//! Equal values in one row have equal ciphertexts, so conditions, siblings and retries work on ciphertext. To achieve this, the
-//! nonce is fixed. GCM-SIV then derives its initialization vector from the plaintext and the value's location. Keys are random, so
-//! a subject that returns after an erasure gets a different key.
+//! Equal values in one row have equal ciphertexts, so conditional writes, siblings and retries can compare values without decrypting them.
+//! To achieve this, the nonce is fixed. GCM-SIV then derives its initialization vector from the plaintext and the value's location. Keys
+//! are random, so a subject that is written again after an erasure gets a different key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -90,7 +90,8 @@ pub(crate) fn is_encrypted(stored: &[u8]) -> bool {
     stored.len() >= ADDED_BYTES && stored[0] == FORMAT
 }
 
-/// The keys that a node has read recently, by row. Each entry has the start time of its read, on the monotonic clock.
+/// The keys that a node has read recently, by row. Each entry has the start time of its read, on the monotonic clock, and expires
+/// `SUBJECT_KEY_LEASE` after that time.
 #[derive(Default)]
 pub(crate) struct SubjectKeyCache(RwLock<HashMap<Row, (Arc<SubjectKey>, Duration)>>);
 

@@ -163,7 +163,7 @@ impl Target {
                 refuse("element", usage.unwrap_or(of_keyspace))
             }
             element => match field {
-                // A bundle stores all its registers in one row.
+                // A bundle stores all its registers in one row, so validate the sort key but leave it out of the row's key.
                 None if self.is_bundle() => {
                     self.any_row(key, sort, None)?;
                     self.any_row(key, b"", None)
@@ -177,7 +177,8 @@ impl Target {
         }
     }
 
-    /// Decodes the context that a client passes back, which is the etag of an earlier read.
+    /// Decodes the `context` of a write to a `multi` keyspace. It is the etag of an earlier read, and identifies the siblings that the
+    /// write replaces.
     pub(crate) fn seen(&self, context: &Bytes) -> Result<Seen, Failure> {
         if self.policy.value_type != ValueType::Multi {
             let message = "a context applies only to keyspaces of type multi, which keep \
@@ -227,7 +228,7 @@ impl Target {
     }
 }
 
-/// One change of an atomic write.
+/// Converts one change of an atomic write to a command.
 pub(crate) fn change(
     target: &Target,
     key: &[u8],

@@ -26,7 +26,8 @@ use crate::mutant::{DiskMutant, DiskRules};
 enum Kept {
     Reserve,
     HalfReserve,
-    /// Room for flushes. A compaction may use the rest of the reserve, which is kept for that purpose.
+    /// Only the space for flushes, which is half of the configured reserve. This limit applies to compactions, which may use the rest
+    /// because the reserve is kept for them.
     Minimum,
 }
 
@@ -34,7 +35,7 @@ enum Kept {
 pub(super) struct Checked<R> {
     // Fields drop in this order, so the engine closes its files before the lock is released.
     raw: R,
-    /// `None` for an in-memory store. Snapshots share the lock.
+    /// `None` for an in-memory store. Snapshots share the directory, so it stays locked while a snapshot exists.
     directory: Option<Arc<Directory>>,
     engine: Engine,
     options: Options,
@@ -228,7 +229,7 @@ impl<R: RawStore> View for Checked<R> {
     }
 }
 
-/// A snapshot with the same checks.
+/// A snapshot that verifies and decrypts its records in the same way as `Checked`.
 struct CheckedView {
     raw: Box<dyn RawView>,
     keys: Option<Arc<Keyring>>,

@@ -52,7 +52,7 @@ pub(crate) struct DamagedTable {
 /// Verifies every byte of the tables of the store in `dir`, which may be open. Returns `None` if `pace` breaks.
 ///
 /// # Errors
-/// An error that [`StoreError::condemns`] the store if its list of tables is damaged.
+/// If the engine's list of tables is damaged, an error for which [`StoreError::condemns`] is true.
 pub(crate) fn find(
     engine: Engine,
     dir: &Path,

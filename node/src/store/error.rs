@@ -178,7 +178,7 @@ impl StoreError {
         )
     }
 
-    /// An encryption key is missing or wrong. This does not indicate damage.
+    /// Creates the error for a missing or wrong encryption key. Such an error does not indicate damage.
     pub(crate) fn no_key(why: String) -> StoreError {
         StoreError::io(NO_KEY)(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
@@ -188,7 +188,7 @@ impl StoreError {
         matches!(self, StoreError::Io { what: NO_KEY, .. })
     }
 
-    /// A key is missing because the key provider is unavailable. A later attempt may succeed.
+    /// Creates the error for a key that is missing because the key provider is unavailable. A later attempt may succeed.
     pub(crate) fn provider_outage(why: String) -> StoreError {
         StoreError::io(NO_KEY)(io::Error::new(io::ErrorKind::NotConnected, why))
     }
@@ -204,7 +204,8 @@ impl StoreError {
     }
 }
 
-/// Describes the mismatch. A node that uses the memory engine does not read the name of the store's engine.
+/// Describes the mismatch. If `wanted` is the memory engine, the message omits `found`, because such a node does not read the store's
+/// `FORMAT` file.
 fn engine_mismatch(found: &str, wanted: Engine) -> String {
     if wanted == Engine::Memory {
         return "was created by an on-disk engine, but the node is configured for memory; set `engine` to the engine \

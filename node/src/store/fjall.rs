@@ -8,10 +8,10 @@
 //!
 //! - A point read returns the newest state of a key, even in the middle of a batch. The adapter reads through
 //!   snapshots.
-//! - The engine's recovery deletes or truncates the files that it cannot use, and continues without them. The adapter checks all
-//!   manifests and journals first. Batch markers and the store sequence (`store/sequence.rs`) detect the remaining losses.
-//! - The engine does not open a journal whose tail has a gap, and does not always report a failed journal sync. The
-//!   adapter handles both.
+//! - The engine's recovery deletes or truncates the files that it cannot use, and continues without them. The adapter checks all manifests
+//!   and journals first. Batch markers (`fjall/markers.rs`) and the store sequence (`store/sequence.rs`) detect the remaining losses.
+//! - The engine fails to open a journal whose last batch lacks a sector after a power loss, and does not always report a failed journal
+//!   sync. The adapter handles both.
 //! - The engine compacts only as a side effect of writes. `maintain` and `reclaim` compact on request.
 //!
 //! # Reading order
@@ -67,9 +67,9 @@ use super::raw::{RawBatch, RawStore, RawView, Room, Visit, guarded, taken};
 use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 use crate::lock::lock;
 
-/// The number of the engine's background threads. The first thread passes compactions to the other threads, and spins while all
-/// of them are busy. Rows and logs often have long compactions at the same time, so the number is high enough to leave one
-/// thread idle.
+/// The number of the engine's background threads. The first thread passes compactions to the other threads, and spins while all of them are
+/// busy. The families of rows and of logs often have long compactions at the same time. This number still leaves a thread idle then, which
+/// prevents the spinning.
 const WORKERS: usize = 5;
 
 /// How long `maintain` waits for a write buffer to be flushed.
@@ -169,7 +169,7 @@ impl FjallStore {
                 journal,
                 batches: Mutex::new(markers),
                 may_mark: AtomicBool::new(false),
-                // The recovered batches may be only in the page cache.
+                // `applied` starts above `synced`, because the recovered batches may be only in the page cache until the first sync.
                 applied: AtomicU64::new(1),
                 synced: AtomicU64::new(0),
                 samples: Mutex::default(),
@@ -206,9 +206,9 @@ impl FjallStore {
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)
     }
 
-    /// Empties a long journal once all of its writes are in the trees. The engine starts a new journal only at a larger size, and
-    /// replays the current journal at every startup. An encrypted store also empties a short journal, which may hold records that
-    /// use data keys from before a rotation.
+    /// If the journal is long, flushes all families and then empties the journal. This shortens the next startup, which replays the current
+    /// journal. The engine itself starts a new journal only at a larger size. An encrypted store also empties a short journal, which may
+    /// hold records that use data keys from before a rotation.
     fn empty_journal(&self) -> Result<(), StoreError> {
         let is_long = self.journal.is_long();
         let is_long = is_long.map_err(StoreError::io("checking the journal size"))?;
@@ -271,7 +271,7 @@ fn check_files(db: &Path) -> Result<(), StoreError> {
             .try_for_each(|it| require(&manifest.table_path(it.id)))?;
     }
     journal::check(db)?;
-    // The engine needs this empty file, but creates it only with a new database.
+    // Recreate the lock file if it is missing. The engine needs this empty file, but creates it only with a new database.
     let lock = File::options()
         .append(true)
         .create(true)
@@ -279,7 +279,7 @@ fn check_files(db: &Path) -> Result<(), StoreError> {
     lock.map(drop).map_err(checking())
 }
 
-/// Notes a result that indicates a damaged file.
+/// Returns `result` unchanged, and sets `is_suspect` if it is an error that indicates a damaged file.
 fn watched<T>(is_suspect: &AtomicBool, result: Result<T, StoreError>) -> Result<T, StoreError> {
     if result.as_ref().is_err_and(StoreError::condemns) {
         is_suspect.store(true, Ordering::Relaxed);
@@ -323,7 +323,8 @@ fn open_db(
         .cache_size(tuning.block_cache_bytes)
         .max_cached_files(Some(tuning::open_files()))
         .max_journaling_size(tuning.journals_bytes())
-        // The engine checks a journal by compressing its values again, so another compressor would find it damaged.
+        // Do not compress the journal. The engine verifies a journal by compressing its values again, so a build whose compressor gives
+        // different output would treat an intact journal as damaged.
         .journal_compression(CompressionType::None)
         .worker_threads(WORKERS)
         .open()
@@ -422,7 +423,8 @@ impl RawStore for FjallStore {
 
     fn sync(&self) -> Result<(), StoreError> {
         guarded(Engine::Fjall, || {
-            // When `apply` returns, the engine has passed the batch to the operating system.
+            // When `apply` returns, the engine has passed the batch to the operating system. Syncing the journal's file therefore makes all
+            // batches up to this count durable.
             let applied = self.applied.load(Ordering::Acquire);
             let synced = self.journal.sync();
             synced.map_err(StoreError::io("syncing the journal"))?;

@@ -1,10 +1,10 @@
 //! *Forgotten* key ranges: records that will never be read again, and that compaction may drop
 //! (`store/fjall/filter.rs`).
 //!
-//! In a log-structured merge tree, deleting a record costs as much as writing it. Compaction rewrites every record
-//! periodically anyway and can omit records, so a forgotten record costs only its space until then. Every new file
-//! contains the ends of all replication logs, so the files with logs are compacted often, and truncated entries occupy
-//! no more than a few write buffers.
+//! In a log-structured merge tree, deleting a record costs as much as writing it. Compaction rewrites records anyway and can omit them, so
+//! a forgotten record costs only its space until then. The node forgets the entries that it truncates from its replication logs. Every
+//! flush of the log family writes a table with the newest entries of many logs, so those tables overlap and are compacted often. A table
+//! that holds only forgotten entries is dropped without a compaction (`store/fjall/reclaim.rs`).
 //!
 //! The ranges are not persisted. The caller must declare them again after it opens the store.
 
@@ -21,7 +21,7 @@ pub(super) struct Forgotten(RwLock<BTreeMap<Bytes, Bytes>>);
 impl Forgotten {
     /// Adds the range `from <= key < to`, which replaces any range with the same start.
     pub(super) fn add(&self, from: Bytes, to: Bytes) {
-        // Nothing panics while the lock is held.
+        // Lock poisoning is ignored, because nothing panics while the lock is held.
         let mut ranges = self.0.write().unwrap_or_else(PoisonError::into_inner);
         ranges.insert(from, to);
     }

@@ -171,18 +171,19 @@ impl Keyring {
         self.take(&mut kept, next, None)
     }
 
-    /// Sets the number of keyspaces, and creates keys for the new keyspaces. Their first records may use the key for all other
-    /// records. Blocks.
+    /// Sets the number of keyspaces, and creates keys for the new keyspaces. Until a keyspace has its own key, its records use the key for
+    /// all other records. Blocks.
     pub(crate) fn cover(&self, keyspaces: usize) -> Result<(), StoreError> {
         self.keyspaces
             .fetch_max(keyspaces as u16, Ordering::Relaxed);
         self.complete(true)
     }
 
-    /// Drops the old keys that no record has used. Call this only right after all records were read.
+    /// Drops the old keys that no read has needed. Call this only right after all records were read.
     pub(crate) fn drop_unused(&self) -> Result<(), StoreError> {
         let mut kept = self.kept();
-        // Until the tables are rewritten, an older record of a forgotten log range may reappear.
+        // Keep all keys until the tables are rewritten. When compaction drops a truncated log entry (`store/forgotten.rs`), it can uncover
+        // an older version of that record, which may use an old key.
         if kept.listed.rewrite_due {
             return Ok(());
         }
@@ -285,7 +286,7 @@ impl Keyring {
         std::iter::once(None).chain((0..self.keyspaces.load(Ordering::Relaxed)).map(Some))
     }
 
-    /// Makes a new key list durable, optionally under a new file key, and then starts to use it.
+    /// Writes a new key list durably, and then starts to use it. If `key` is given, it replaces the key that encrypts the file.
     fn take(
         &self,
         kept: &mut KeyringState,
@@ -308,7 +309,7 @@ impl Keyring {
     }
 }
 
-/// Creates a key for each owner.
+/// Creates a key for each keyspace in `owners`. `None` stands for the records outside any keyspace.
 fn add(listed: &mut Listed, owners: impl IntoIterator<Item = Option<u16>>) {
     for keyspace in owners {
         let mut id = rand::random();

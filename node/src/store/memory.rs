@@ -21,7 +21,7 @@ pub(super) struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// Nothing panics while the lock is held, so lock poisoning is ignored.
+    /// Takes a snapshot of the maps. Lock poisoning is ignored, because nothing panics while the lock is held.
     fn view(&self) -> MemoryView {
         let maps = self.maps.read().unwrap_or_else(PoisonError::into_inner);
         MemoryView(maps.clone())

@@ -1,8 +1,9 @@
 //! The core's view of the store: the stored records, with the writes that are not yet durable laid over them.
 //!
-//! The driver steps the next group of events while the previous group is being synced. The core must see every earlier
-//! write, durable or not, but a reply that depends on a pending write must wait for its sync. The overlay therefore
-//! reports the newest pending group that a read touched. See [`crate::driver`] for an example.
+//! The *driver* runs the core on one event at a time, called a *step*. It commits the writes of consecutive steps together, as a *group*,
+//! and fills the next group while the previous group is being synced. The core must see every earlier write, durable or not, but a reply
+//! that depends on a pending write must wait for its sync. The overlay therefore reports the newest pending group that a read touched. See
+//! [`crate::driver`] for an example.
 //!
 //! `overlay/pending.rs` holds the pending writes.
 

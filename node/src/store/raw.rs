@@ -40,7 +40,7 @@ pub(super) struct RawBatch<'a> {
 
 impl<'a> RawBatch<'a> {
     pub(super) fn new(writes: &'a [Write], encode: &'a EncodeValue<'a>) -> RawBatch<'a> {
-        // The sort is stable, so the last write to each key comes first and is kept.
+        // Reverse the writes before the stable sort, so that the last write to each key comes first and `dedup_by` keeps it.
         let mut writes: Vec<&Write> = writes.iter().rev().collect();
         writes.sort_by_key(|&write| (write.family, &write.key));
         writes.dedup_by(|a, b| a.family == b.family && a.key == b.key);
@@ -56,7 +56,7 @@ impl<'a> RawBatch<'a> {
         RawBatch::new(writes, &copy)
     }
 
-    /// One batch for each write, with the families in reverse order.
+    /// One batch for each write, in reverse order. This breaks atomicity on purpose, for the injected bug `DiskMutant::BatchTorn`.
     pub(super) fn split(&self) -> impl Iterator<Item = RawBatch<'a>> {
         self.writes.iter().rev().map(|write| RawBatch {
             writes: vec![*write],

@@ -120,7 +120,8 @@ impl SequenceFile {
         let Some(current) = first.max(second) else {
             return Err(SequenceError::Damaged);
         };
-        // The page cache may show a number that never reached the disk, because its sync failed in an earlier process.
+        // Write and sync the number again. The page cache may show a number that never reached the disk, because its sync failed in an
+        // earlier process.
         write_slot(&file, usize::from(first != Some(current)), current)?;
         Ok(SequenceFile {
             file,

@@ -61,7 +61,8 @@ pub(super) struct SledStore(Arc<SledState>);
 struct SledState {
     /// `Some` until dropped.
     db: Option<Db>,
-    /// Locked for reading while a value is assembled from its chunks, and for writing while a batch is applied.
+    /// The saved values of each open snapshot. The lock also separates reads from batches: it is held for reading while a value is
+    /// assembled from its chunks, and for writing while a batch is applied.
     snapshots: RwLock<Vec<Weak<Overwritten>>>,
     /// The engine's file, opened a second time for `fdatasync`.
     file: File,
@@ -105,7 +106,8 @@ fn open_db(path: &Path, options: Options) -> Result<Db, StoreError> {
     loop {
         match config.open() {
             Ok(db) => return Ok(db),
-            // This process holds the directory lock, so the file is held by one of its own threads, which is about to end.
+            // Retry if the engine's file is locked. This process holds the directory lock, so the file's lock can only belong to a thread
+            // of an earlier store in this process, which is about to end.
             Err(sled::Error::Io(error))
                 if error.to_string().contains("could not acquire lock")
                     && Instant::now() < deadline =>
@@ -221,7 +223,7 @@ impl SledState {
         let Write { family, key, value } = write;
         let (family, item_key) = (*family, item_key(*family, key));
         let old = match self.item(item_key.clone())? {
-            // The replaced item is damaged. At worst, its chunks remain as wasted space.
+            // If the replaced item is damaged, assume that it has no chunks. At worst, its chunks remain as wasted space.
             Some(item) => chunk_count(family, &item).unwrap_or(0),
             None => 0,
         };

@@ -1,7 +1,7 @@
 //! Reads records and verifies their checksums before the node serves requests.
 //!
 //! `open/check.rs` decides which records are read at startup, and `scrub.rs` reads all records in the background.
-//! Verification finds damaged records but not missing records, such as a truncated journal tail. The store sequence
+//! Verification finds damaged records but not missing records, such as a truncated journal tail. The sequence file (`store/sequence.rs`)
 //! detects those losses.
 
 use std::fmt;
@@ -26,7 +26,7 @@ const LOOKUP_EVERY: u64 = 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Verification {
-    /// Verifies the metadata. Verifies all records only if the store is small, or if there is a reason to read them.
+    /// Verifies the metadata. Verifies all records only in special cases, such as a small store, earlier damage or a disk failure.
     #[default]
     Auto,
     /// Verifies all records.

@@ -1,9 +1,9 @@
 //! A cache of the recently read or written rows and acceptor records, in their stored form. It also remembers that a
 //! record is absent.
 //!
-//! The driver can use these records without asking the engine, so a request for them never waits for the disk. The
-//! cache also saves CPU time. Every write first reads its row, on every node. In the engine's tables, that read follows
-//! about twenty pointers, most of which miss the CPU cache.
+//! The driver (`driver.rs`), which runs the core, reads these records without calling the engine, so a request for them never waits for the
+//! disk. The cache also saves CPU time. Every write first reads its row, on every node. In the engine's tables, that read follows about
+//! twenty pointers, most of which miss the CPU cache.
 //!
 //! The cache has two generations. A record that is used goes into the young generation. When the young generation is
 //! full, it replaces the old generation, which evicts the records that were not used since the previous replacement.
@@ -38,11 +38,12 @@ pub(crate) struct Warm {
     old: Generation,
     /// The size of the young generation.
     bytes: usize,
-    /// Randomly keyed, because clients choose the keys.
+    /// Randomly seeded, because clients choose the keys and could otherwise cause hash collisions.
     hasher: RandomState,
 }
 
-/// The position of a cached family in a generation. The log is not cached, because the store drops its entries without a write.
+/// The position of a cached family in a generation. The log is not cached, because `Store::forget` drops its entries without a write, so
+/// the cache would not learn that they are gone.
 fn position(family: Family) -> Option<usize> {
     match family {
         Family::Data => Some(0),

@@ -20,7 +20,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 pub(crate) struct ServedPage {
     pub(crate) page: Page,
     pub(crate) staleness: Option<Duration>,
-    /// The nodes that hold back the stable timestamp.
+    /// The nodes that hold back the stable timestamp, which is the time up to which every replica of the keyspace has all writes.
     pub(crate) waits_for: Vec<NodeId>,
 }
 
@@ -72,7 +72,8 @@ impl ServedPage {
 
     /// Decodes the reply to a request whose cursor had the rebalancing stage `requested_stage`.
     pub(crate) fn from_wire(page: v1::PeerPage, requested_stage: u64) -> Read<ServedPage> {
-        // Version 0.1.0 does not send the stage. Its page has reached the requested stage unless the cursor moved back.
+        // Version 0.1.0 does not send the stage. For its pages, assume the requested stage, or no stage (0) if `again` reports that the
+        // cursor moved back.
         let inferred_stage = if page.again { 0 } else { requested_stage };
         let mut times: Context = stored(&page.times, "times")?;
         if !DiskRules::of_process().broken(DiskMutant::StageDropped) {

@@ -22,7 +22,7 @@ use hansa_proto::v1::peer_forwarded::Result as WireResult;
 use super::envelope::{Read, need, node, row, small, stored};
 use super::{WireError, detach, ttl_from_ms};
 
-/// Encodes a request for another node. Its deadline is the remaining time.
+/// Encodes a request for another node. `request.deadline` is the remaining time, not a point in time.
 pub(super) fn request_to(request: Request) -> v1::ForwardedRequest {
     v1::ForwardedRequest {
         command: Some(command_to(request.command)),
@@ -125,7 +125,7 @@ fn command_to(command: Command) -> WireCommand {
                 to: range.end().clone(),
                 limit: scan.limit as u32,
             };
-            // A separate command, because an older node would ignore a new field and return the wrong rows.
+            // A descending scan is a separate command, because an older node would ignore a new `order` field and return the wrong rows.
             match scan.order.is_descending() {
                 true => WireCommand::DescendingScan(forwarded),
                 false => WireCommand::Scan(forwarded),

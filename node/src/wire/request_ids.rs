@@ -1,4 +1,8 @@
 //! The node and the attempt that a request ID encodes.
+//!
+//! A request ID contains a clock value that a node has sent to the client. The low bits of that value identify the node, which is the ID's
+//! *issuer*. A client may resend an HTTP or unary gRPC write without an attempt number. Such a write is treated as a possible retry of an
+//! attempt on the issuer (`service/request/repeated.rs`).
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
@@ -8,7 +12,7 @@ use hansa_proto::v1;
 use crate::failure::Failure;
 use crate::limits::NODES_MAX;
 
-/// The attempt number of a request ID that did not specify its attempt.
+/// The attempt number that the node fills in if an HTTP or unary gRPC request has none, and so may or may not be a retry.
 pub(crate) const UNSAID: u32 = u32::MAX;
 
 /// The low bits of a clock value that identify the node that sent it to a client. This leaves 64 values per
@@ -43,13 +47,14 @@ pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
     }
 }
 
-/// Whether a request ID specified its attempt, or arrived on a `Pipe`.
+/// Whether the attempt number comes from the client, as opposed to being `UNSAID`. That is always the case on the `Pipe` stream, where a
+/// missing number means a first attempt.
 pub(crate) fn is_said(id: &v1::RequestId) -> bool {
     id.attempt != UNSAID
 }
 
-/// Whether an ID was issued after a given time, by the clock of the issuing node. `since` comes from
-/// [`DefaultLevels::since`](crate::defaults::DefaultLevels::since), which adds the maximum clock skew to that time.
+/// Whether an ID was issued after a given time, by the clock of the issuing node. `since` is that time plus the maximum clock skew, as
+/// [`DefaultLevels::since`](crate::defaults::DefaultLevels::since) returns it. The comparison cancels that margin.
 pub(crate) fn is_after(id: &v1::RequestId, since: Hlc) -> bool {
     Hlc(id.issued_hlc).plus_ms(CLOCKS_APART_MAX_MS + 1) > since
 }

@@ -285,7 +285,7 @@ fn number(message: &Message) -> usize {
 
 const KINDS: usize = 38;
 
-/// A request for a shard's history, decoded from the form in which version 0.2.0 sends it.
+/// A request for a shard's change history, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
     let mut request = hansa_consistency::codec::Encoder::record();
     request.number(3);

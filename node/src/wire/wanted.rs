@@ -13,14 +13,15 @@ use crate::limits::{STALENESS_MAX_MS, WISHES_MAX};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Wish {
     pub(crate) level: Level,
-    /// As in the core's request, a bound turns level eventual into bounded staleness.
+    /// The staleness bound. As in the core's request, level bounded is represented as level eventual with a bound.
     pub(crate) max_staleness: Option<Duration>,
     /// How long to wait for this preference. `None` means until the request's deadline.
     pub(crate) within: Option<Duration>,
 }
 
 impl Wish {
-    /// Whether this preference is requested while a higher-ranked preference is still pending.
+    /// Whether the read for this preference starts immediately, concurrently with the reads for higher-ranked preferences. An eventual or
+    /// bounded read starts only after all higher-ranked preferences have failed.
     pub(crate) fn races(&self) -> bool {
         self.level != Level::Eventual
     }

@@ -1,5 +1,5 @@
-//! Integration tests of the node: clusters, storage engines and released data. They share one executable, because each executable
-//! is linked separately. Add a new file to the list below.
+//! Integration tests of the node: clusters, storage engines, and data in each stored format. They share one executable, because each
+//! executable is linked separately. Add a new file to the list below.
 
 #![allow(
     clippy::unwrap_used,

@@ -15,7 +15,7 @@ use super::numbers::Reuse;
 use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
-/// Fields that may change while the cluster serves.
+/// The fields that a running cluster can change. `not_made` leaves them out of its list of unsupported changes.
 const CHANGING: [&str; 9] = [
     "regions",
     "read_only",
@@ -34,7 +34,7 @@ const CHANGING: [&str; 9] = [
 pub struct ChangeRefused(String);
 
 impl TopologySpec {
-    /// The differences between this configuration and a file, ignoring the file's order and epoch.
+    /// The differences between this topology and a file, ignoring the file's order and epoch.
     pub fn drift_of(&self, file: &TopologySpec) -> Vec<Change> {
         let mut changes = self.changes_to(&file.in_order_of(self));
         changes.retain(|it| !it.is_reordering());
@@ -155,7 +155,8 @@ impl Names {
         let next = self
             .followed_by(&next, dropped, reuse)
             .map_err(|it| ChangeRefused(it.to_string()))?;
-        // This also covers keyspaces that are dropped or restored.
+        // `TopologySpec::followed_by` has made this check without the dropped keyspaces. Repeat it, so that it also covers keyspaces that
+        // are dropped or restored.
         check_restricted_regions(self, &next)?;
         check_ttls(self, &next, reuse.is_supported)?;
         if next.keyspaces().len() > KEYSPACES_MAX {
@@ -252,7 +253,8 @@ fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefuse
 
 /// Checks the time to live of counter, set and map keyspaces.
 ///
-/// The time to live cannot be removed, because a counter that stops expiring would count expired increments that its writer had not seen.
+/// The time to live cannot be removed. An increment without a time to live has no timestamp, so it cannot show which earlier increments had
+/// expired. The counter would then count expired increments that the writer of the new increment had not seen.
 fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
     for (id, it) in new.named_keyspaces() {
         let [before, after] = [old, new].map(|names| names.is_expiring(id));
@@ -274,7 +276,8 @@ fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), Cha
     Ok(())
 }
 
-/// Rejects a change that exceeds the limits on added shards or on the size of the topology.
+/// Rejects a change that exceeds the limits on added shards or on the size of the topology. Also rejects making a keyspace `strong_only`
+/// while its default level is not `strong`.
 fn fits(old: &Names, new: &Names, next: &TopologySpec) -> Result<(), ChangeRefused> {
     let (before, after) = (&old.topology().keyspaces, &new.topology().keyspaces);
     let added = after.iter().skip(before.len());
@@ -466,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_survive_other_changes_and_are_restored_by_a_rollback() {
+    fn witnesses_and_read_only_regions_survive_other_changes_and_are_restored_by_a_rollback() {
         let set = |from: &TopologySpec, values: &[&str]| {
             let values: Vec<String> = values.iter().map(|it| (*it).to_owned()).collect();
             from.with_values(&values).unwrap()

@@ -173,7 +173,8 @@ fn entry_changes(kind: &str, old: &NamedEntries<'_>, new: &NamedEntries<'_>) -> 
             )),
         }
     }
-    // Data is stored by position. Report only the first entry that shifts, because most later entries shift with it.
+    // Stored data identifies an entry by its position in the file, so a new position is also a change. Report only the first entry that
+    // shifts, because most later entries shift with it.
     let shifted = (1..).zip(old).find_map(|(from, (name, _)): (usize, _)| {
         let to = 1 + new.iter().position(|(it, _)| it == name)?;
         change(
@@ -215,7 +216,8 @@ impl Change {
     pub fn moves_data(&self) -> bool {
         let is_of = |kind| self.path.starts_with(kind);
         let is = |field| self.path.ends_with(field);
-        // A change of a region also appears as changes of its nodes.
+        // Regions need no check of their own, because adding or removing a region also adds or removes its nodes. The value of an added or
+        // removed node starts with `region=`.
         let node = self
             .from
             .iter()

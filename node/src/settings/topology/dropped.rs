@@ -1,7 +1,7 @@
 //! Dropped keyspaces, which the topology no longer lists.
 //!
-//! A dropped keyspace keeps its number. Its replicas also keep its data until it is *purged*. Until then, a topology
-//! that lists the keyspace again restores it.
+//! A dropped keyspace keeps its number, by which stored data refers to it. Its replicas also keep its data until it is *purged*. Until
+//! then, a topology that lists the keyspace again restores it.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Dropped {
         self.0.iter().any(|it| it.number == number)
     }
 
-    /// The dropped keyspaces that are not purged yet, and when each is due.
+    /// The names of the dropped keyspaces that are not purged yet, each with the time at which its purge is due, in Unix milliseconds.
     pub(super) fn kept(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.0.iter();
         all.filter_map(|it| Some((&*it.settings.name, it.kept_until_ms?)))
@@ -173,8 +173,8 @@ impl Dropped {
     }
 }
 
-/// Checks that a dropped keyspace can be restored. The new settings must fit its rows, and protect them as well as before. A
-/// new part is rejected, because it would hide some rows.
+/// Checks that a dropped keyspace can be restored. The new settings must fit its rows, and protect them as well as before. The keyspace
+/// cannot gain a part, because the part would hide the stored rows whose keys start with its prefix.
 fn check_restorable(
     was: &KeyspaceSettings,
     protected: &Protection,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_keyspace_keeps_its_number_and_place_until_it_is_purged() {
+    fn a_dropped_keyspace_keeps_its_number_and_replicas_until_it_is_purged() {
         let first = file().names().unwrap();
         let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
         assert_eq!(

@@ -27,7 +27,7 @@ use crate::settings::{
 pub struct TopologySpec {
     /// The regions, nodes and keyspaces.
     pub topology: TopologySettings,
-    /// The protections and read-only regions of the keyspaces.
+    /// The protection settings of the keyspaces: residency, parts, encryption and read-only regions.
     pub protections: Protections,
     /// The regions that vote but do not serve clients: `serves = false`.
     pub witnesses: BTreeSet<String>,
@@ -229,7 +229,7 @@ impl TopologySpec {
         })?)
     }
 
-    /// Like [`Self::read`], for a node's own file. `named` is the place where the path was set.
+    /// Like [`Self::read`], for a node's own file. If the file cannot be read, the error points to `named`, the setting that gave the path.
     pub(in crate::settings) fn read_own(
         path: &Path,
         named: Place,
@@ -431,7 +431,7 @@ impl KeyspaceFile {
             _ => Mixing::StrongWins,
         };
         let mixing = self.mixing.unwrap_or_else(|| mixing_name(usual).to_owned());
-        // These keyspaces would reject every eventual write.
+        // Strong-only keyspaces and bundles default to level strong, because they would reject every eventual write.
         let level = match (mixing.as_str(), self.value_type.as_str()) {
             ("strong_only", _) | (_, "bundle") => Level::Strong,
             _ => Level::Eventual,

@@ -43,8 +43,8 @@ impl Fleet {
         nodes_in(&self.running, region)
     }
 
-    /// Grows or shrinks a region's `nodes` to `count`. Nodes that were named to leave are removed first, then the last nodes by name.
-    /// Waiting nodes join in the order of their names.
+    /// Grows or shrinks a region's `nodes` to `count`. The nodes in `leaving` are removed first, then the last nodes by name. Waiting nodes
+    /// join in the order of their names.
     pub(super) fn counted(
         &self,
         region: &str,
@@ -79,7 +79,7 @@ impl Fleet {
         Ok(nodes.into_iter().chain(joining).take(count).collect())
     }
 
-    /// Checks that the nodes that were named to leave do leave. Otherwise, a misspelled name would remove another node.
+    /// Checks that `next` removes the nodes in `leaving`. Without this check, a misspelled name would remove another node.
     ///
     /// # Errors
     /// [`SettingsError`] that names the node.
@@ -93,7 +93,8 @@ impl Fleet {
         let problem = |name: &String| {
             let what = match stays(name) {
                 true => format!("node `{name}` would stay in the cluster"),
-                // If no other node leaves, an unknown name means that the command is being repeated.
+                // An unknown name is an error only if another node would leave in its place. If no other node leaves, the command is being
+                // repeated after the named node has left.
                 false if another_leaves && !running.contains(&name) => {
                     format!("node `{name}` does not exist")
                 }

@@ -59,7 +59,7 @@ const NUMBERS_FOLLOW: char = '\0';
 #[derive(Clone, Debug)]
 pub struct Names {
     described: TopologySpec,
-    /// Like `described`, but without the restrictions that only this node's file adds.
+    /// The topology as the cluster decided it. `described` also has the residency restrictions that only this node's file adds.
     decided: TopologySpec,
     configuration: Option<Arc<Configuration>>,
     /// `None` while the numbers are the positions in the file.
@@ -163,7 +163,8 @@ impl Names {
         })
     }
 
-    /// Builds the names from a configuration. A keyspace that the node's own file restricts stays restricted, whatever the cluster decided.
+    /// Builds the names from a configuration. `own` holds the protections in this node's topology file. A keyspace whose residency is
+    /// restricted there stays restricted, even if the configuration does not restrict it.
     pub(crate) fn configured(
         configuration: &Arc<Configuration>,
         own: &Protections,
@@ -198,7 +199,7 @@ impl Names {
         })
     }
 
-    /// Encodes these names as the description in a configuration.
+    /// Encodes the topology and its numbers as the text for `Configuration::description`, which `Names::configured` decodes.
     pub(crate) fn description(&self) -> Result<String, SettingsError> {
         let mut text = self.decided.to_text()?;
         if let Some(numbers) = &self.numbers {
@@ -208,7 +209,7 @@ impl Names {
         Ok(text)
     }
 
-    /// Builds the names of the next topology, keeping the order of this topology.
+    /// Builds the names of the next topology. Existing regions and nodes keep their numbers.
     pub(super) fn followed_by(
         &self,
         next: &TopologySpec,
@@ -295,7 +296,7 @@ impl Names {
         self.configuration.as_ref().map_or(0, |it| it.version)
     }
 
-    /// The topology in the form of a file.
+    /// The topology in the form of a file, including the residency restrictions that only this node's file adds.
     pub(crate) fn described(&self) -> &TopologySpec {
         &self.described
     }
@@ -393,7 +394,7 @@ impl Names {
         self.node_ids.get(name).copied()
     }
 
-    /// Distinguishes the nodes that have held a node number. A later holder has a higher value.
+    /// A value that identifies the latest node to hold this node number. If the number is reused, the newer node has a higher value.
     pub(crate) fn holder(&self, node: NodeId) -> u64 {
         let numbers = self.numbers.as_ref();
         let numbered = numbers.and_then(|it| it.nodes.get(usize::from(node.0)));
@@ -432,7 +433,7 @@ impl Names {
             .map_or(RegionId(u8::MAX), |it| it.region)
     }
 
-    /// A keyspace by number. `None` for the system keyspace.
+    /// A keyspace by number. `None` for the system keyspace, which stores the cluster's own settings.
     pub fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
         self.keyspaces.get(usize::from(id.0))
     }
@@ -525,7 +526,8 @@ fn unreadable(error: serde_json::Error) -> Problem {
     )
 }
 
-/// The system keyspace, which is placed like the first keyspace. Files cannot change it, so no digest covers it.
+/// The system keyspace, which stores the cluster's own settings. It has the regions and replicas of the first keyspace. A topology file
+/// cannot configure it separately, so no digest covers it.
 fn system(first: &Keyspace) -> Keyspace {
     Keyspace {
         value_type: ValueType::Register,
@@ -609,7 +611,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
             places.bytes(node.name.as_bytes());
         }
     }
-    // Zones are encoded last, so that a topology without zones keeps its layout.
+    // Zones are encoded last, so that a topology without zones has the same layout as in versions that predate zones.
     for region in &settings.regions {
         for first in grouping(region, &spec.zones) {
             places.bytes(region.name.as_bytes());
@@ -625,7 +627,8 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
         }
         out.number(u64::from(keyspace.replicas));
         out.number(u64::from(keyspace.shards));
-        // A new part would hide the rows under its prefix, and different encryption keys would hide all values.
+        // Parts and encryption belong to the layout: a new part would hide the rows under its prefix, and different encryption keys would
+        // make all values unreadable.
         for (name, it) in protections {
             if it.part_of.as_ref() == Some(&keyspace.name) {
                 out.bytes(name.as_bytes());
@@ -634,7 +637,8 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
             if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
                 out.bytes(keys.as_bytes());
             }
-            // Different voters would not know the values that were already chosen.
+            // Read-only regions belong to the layout, because they determine the voters. Different voters would not know the values that
+            // were already chosen.
             for region in it.read_only.iter().filter(|_| *name == keyspace.name) {
                 out.bytes(region.as_bytes());
             }
@@ -644,7 +648,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
     std::iter::once(hash(places)).chain(keyspaces).collect()
 }
 
-/// Hashes the core's canonical encoding, so that the digest does not depend on the formatting of the file.
+/// Computes `Names::digest`. It hashes the parsed values, so that the digest does not depend on the formatting of the file.
 fn digest(described: &TopologySpec) -> u128 {
     let settings = &described.topology;
     let mut out = Encoder::record();

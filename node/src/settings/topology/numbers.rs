@@ -3,9 +3,9 @@
 //! The numbers start as the positions in the first topology file. Once nodes have been added or removed, the
 //! configuration lists the numbers explicitly. A region that returns gets its former number.
 //!
-//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number
-//! of joins. For the rest of the cluster, this is like a shard that returns to a former replica. These conditions make
-//! it safe, and `numbers/tests.rs` tests the reuse:
+//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number of joins. To the
+//! other nodes, the new node looks like a former replica that receives shards again. These conditions make the reuse safe, and
+//! `numbers/tests.rs` tests it:
 //!
 //! - The number stays in its region, because rows and logs derive a write's region from the node number.
 //! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends
@@ -25,8 +25,8 @@ use super::zones::Zones;
 use crate::limits::NODES_MAX;
 use crate::settings::{Names, NodeSettings, RegionSettings, TopologySpec};
 
-/// A new node gets an unused number while the list has fewer nodes than this. Until its number is reused, a removed node keeps its
-/// name in conflicts and changes. The remaining numbers stay available for regions that have none to reuse.
+/// Numbers are reused only once the list has this many nodes. Reuse is delayed because the conflict log and change streams can show the
+/// name of a removed node only until its number is reused. The numbers above this limit stay available for regions that have none to reuse.
 const NODES_BEFORE_REUSE: usize = 256;
 
 /// The status warns when a region has fewer numbers left than this.
@@ -70,7 +70,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub(crate) struct Numbers {
     pub(super) regions: Vec<String>,
     pub(super) nodes: Vec<Numbered>,
-    /// Each element of [`Names::layout`], as it was when data was first stored under it.
+    /// The digests of [`Names::layout`]. Each keeps the value with which it was first computed, even after nodes or replicas change.
     pub(super) layout: Vec<u64>,
     /// The dropped keyspaces. The other keyspaces take the remaining numbers, in the order of the topology.
     #[serde(default, skip_serializing_if = "Dropped::is_empty")]
@@ -226,7 +226,7 @@ impl Numbers {
         let name = |region: &RegionId| self.regions.get(usize::from(region.0)).cloned();
         let node = |node: &NodeId| Some(self.nodes.get(usize::from(node.0))?.node.clone());
         let region = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
-            // The core orders the nodes by zone.
+            // `earlier` orders the nodes of a region by zone, so sort them by number again.
             let numbers: BTreeSet<&NodeId> = nodes.iter().collect();
             let nodes = numbers.into_iter().filter_map(node).collect();
             Some(RegionSettings {
@@ -237,7 +237,8 @@ impl Numbers {
         let mut placed = file.clone();
         placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
         placed.zones.clone_from(&self.previous_zones);
-        // A region with fewer nodes than replicas was a witness, whatever its role is after the change.
+        // Only a witness may have fewer nodes than one of its keyspaces has replicas. Such a region was therefore a witness in `earlier`,
+        // even if it is not a witness after the change.
         let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
             let mut held = earlier
                 .keyspaces

@@ -41,7 +41,7 @@ impl NodePool {
         topology: &TopologySpec,
         set: &[String],
     ) -> Result<TopologySpec, SettingsError> {
-        // Set the read-only roles aside, so that they survive a change of a keyspace's regions.
+        // Remove the read-only marks now and restore them after the edits, so that they survive an override of a keyspace's `regions`.
         let mut plain = topology.clone();
         for name in topology.protections.keys() {
             plain.set_read_only(name, &BTreeSet::new());

@@ -47,7 +47,7 @@ pub(in crate::store) fn find(
                 continue;
             }
             let found = locate(path, family, table.id)?;
-            // A compaction may have replaced the table and deleted its file.
+            // Report the table only if the manifest still lists it. A compaction may have replaced the table and deleted its file.
             if read_manifest(db, family)?.tables().any(|it| it == table) {
                 damaged.push(found);
             }
@@ -89,7 +89,7 @@ pub(super) fn checksum_of(
     }
 }
 
-/// Determines what a table with a wrong checksum has lost.
+/// Reads a table whose checksum is wrong, and determines the key ranges that it has lost.
 fn locate(path: PathBuf, family: Option<Family>, id: u64) -> Result<DamagedTable, StoreError> {
     let mut reader = TableReader::open(&path)?;
     while reader.next_record()?.is_some() {}
@@ -142,7 +142,7 @@ pub(in crate::store) fn replace(
     manifest.replace(table.id, new).map_err(replacing())
 }
 
-/// Gives a file a second name, so that it survives the removal of its first name. Copies it if the file system has no links.
+/// Hard-links a file into `aside`, so that it survives the removal of `path`. Copies the file if it cannot be linked.
 fn keep(path: &Path, aside: &Path, name: &str) -> std::io::Result<()> {
     make_durable(aside)?;
     let kept = aside.join(name);

@@ -25,14 +25,14 @@ const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 impl FjallStore {
     pub(super) fn erase(&self) -> Result<(), StoreError> {
-        // Require that the newest journal has been synced. Syncs move from each journal to the next, and must not find that the
-        // next journal is already deleted.
+        // Continue only if `OwnFile::sync` has reached the newest journal. That method steps from each journal to the next by number, so it
+        // would get stuck if the erasure deleted a journal that it had not opened yet.
         let journal = self.journal.synced_number();
         let journal = journal.map_err(StoreError::io("listing the journals"))?;
         let journal =
             journal.ok_or_else(|| broken("the new journal has not been synced yet".into()))?;
         self.pad_journal(journal)?;
-        // Compaction keeps every value that an open snapshot can read.
+        // Wait for the existing snapshots to close before compacting, because compaction keeps every value that a snapshot can read.
         self.release_old_files(journal)?;
         self.maintain()?;
         self.release_old_files(journal)

@@ -1,4 +1,5 @@
-//! The compaction filter, which drops forgotten records and re-encrypts records that use an old data key.
+//! The compaction filter, which drops *forgotten* records and re-encrypts records that use an old data key. A record is forgotten if
+//! `Store::forget` has declared that its key will never be read again.
 //!
 //! The engine passes every version of a record to the filter, except deletions. A replaced value keeps its position
 //! among the versions (see `compaction::stream` in `lsm-tree`), so the filter never overwrites a concurrent write.
@@ -69,7 +70,7 @@ impl CompactionFilter for Filter {
             .get()
             .is_some_and(|it| it.elapsed() >= CLOSING_GRACE)
         {
-            // The input tables stay in use, and the next startup deletes the unfinished output.
+            // Returning an error cancels the compaction. The input tables stay in use, and the next startup deletes the unfinished output.
             tracing::info!(
                 "cancelling a compaction for shutdown; the storage engine logs this as an error, but no data is affected"
             );
@@ -80,7 +81,7 @@ impl CompactionFilter for Filter {
             self.end = self.forgotten.end_at(key);
         }
         Ok(match (&self.end, &self.keys) {
-            // This may uncover an older record of the key, but forgotten keys are never read.
+            // Dropping the record may uncover an older record of the key. That is harmless, because forgotten keys are never read.
             (Some(_), _) => Verdict::Destroy,
             (None, _) if markers::is_marker(key) => Verdict::Keep,
             (None, Some(keys)) => match record::rewrap(keys, self.family, key, &item.value()?) {

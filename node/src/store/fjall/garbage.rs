@@ -1,8 +1,9 @@
 //! Estimates the disk space that a compaction would return.
 //!
 //! A deletion or a small write can replace a large value, so the bytes written say little about that space. The store therefore
-//! samples the keys that it writes, and later looks up the size of the values that they replaced. It also measures the forgotten ranges
-//! while it is idle. Neither happens on the commit thread.
+//! samples the keys that it writes, and later looks up the size of the values that they replaced. While it is idle, it also measures the
+//! *forgotten* ranges, which `Store::forget` has allowed compaction to drop. The lookups and measurements happen in `Store::housekeep`,
+//! about once a second, and not on the thread that commits writes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -64,7 +65,7 @@ impl Samples {
     }
 }
 
-/// For the start of each forgotten range of the logs, the key up to which its records are counted.
+/// Maps the start of each forgotten range of the logs to the key up to which its records have been added to the estimate.
 pub(super) type Measured = BTreeMap<Bytes, Bytes>;
 
 impl FjallStore {

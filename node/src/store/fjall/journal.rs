@@ -1,5 +1,5 @@
-//! Syncs the newest `fjall` journal, in the cases that the engine does not handle. `journal/check.rs` reads the journals without the
-//! engine. The tests of both are in `journal/tests.rs`.
+//! Syncs and truncates the newest `fjall` journal, the engine's write-ahead log, without going through the engine. `journal/check.rs` reads
+//! the journals, also without the engine. The tests of both are in `journal/tests.rs`.
 
 mod check;
 
@@ -70,7 +70,7 @@ impl OwnFile {
 
     /// Returns when everything written to the journal before the call is on stable storage.
     pub(super) fn sync(&self) -> io::Result<()> {
-        // Nothing panics while the lock is held.
+        // Lock poisoning is ignored, because nothing panics while the lock is held.
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             newest.1.sync_data()?;
@@ -112,7 +112,7 @@ impl OwnFile {
     pub(super) fn empty(&self) -> io::Result<()> {
         let synced = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path_of(&self.db, synced.0);
-        // The path may now belong to a newer store, because an outdated store is moved away.
+        // Check that the path still names the same file. The node may have moved this store away and created a new store in its place.
         let is_same = fs::metadata(&path)?.ino() == synced.1.metadata()?.ino();
         match is_same && newest(&self.db)? == Some(synced.0) {
             true => cut(&path, 0),

@@ -1,9 +1,9 @@
 //! Batch markers, which reveal that the engine has recovered without some of its batches.
 //!
-//! The engine accepts a missing or truncated journal, and an older state of one tree. Later batches then hide the loss from the store
-//! sequence. Each family therefore numbers the batches that write to it. Batch `n` inserts the marker `n` and deletes the marker
-//! `n - 1`, and the marker 0 is never deleted. The newest marker of `meta`, to which every batch writes, lists the numbers of all
-//! families.
+//! The engine opens a database without an error even if a journal is missing or truncated, or if one tree is in an older state. The *store
+//! sequence* (`store/sequence.rs`), a counter that increases as the node writes, misses such a loss if later batches survive. Each family
+//! therefore numbers the batches that write to it. Batch `n` inserts the marker `n` and deletes the marker `n - 1`, and the marker 0 is
+//! never deleted. The newest marker of `meta`, to which every batch writes, lists the numbers of all families.
 //!
 //! | Lost batches of a family | Evidence |
 //! | --- | --- |
@@ -11,8 +11,8 @@
 //! | Batches in the middle | The marker before them was not deleted. |
 //! | The last batches | The newest marker differs from the number that `meta` lists. |
 //!
-//! The store sequence detects that all families have lost their last batches. The evidence is stored data, so it survives a restart. A
-//! marker and its deletion cancel out when they are flushed.
+//! If all families have lost the same last batches, the markers look correct, but the store sequence detects the loss. The evidence is
+//! stored data, so it survives a restart. A marker and its deletion cancel out when they are flushed.
 //!
 //! ```text
 //! key:            0xff 0xff 0xff 0xff "marker/" | number u64 BE

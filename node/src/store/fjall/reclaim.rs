@@ -33,7 +33,7 @@ const STEP_TABLES_MAX: u64 = 64;
 /// overlap more of the next level than a normal step may merge.
 const DELETIONS_STEP_FACTOR: u64 = 8;
 
-/// Deletions are worth larger steps if they are more than the family's records divided by this number.
+/// The larger steps are used if a family's deletions outnumber its records divided by this number.
 const DELETIONS_DIVISOR: u64 = 20;
 
 /// An upper estimate of the bytes that a table needs for each record besides its key and value.
@@ -108,8 +108,9 @@ impl FjallStore {
 
     /// Flushes each family that keeps old journals alive although it has nothing to flush.
     ///
-    /// The engine deletes a journal when each family has a table with a later sequence number. A compaction that drops a family's
-    /// newest deletions lowers that number again (fjall issue 288).
+    /// The engine deletes a journal only when each family has a table whose sequence number has reached that family's last write in the
+    /// journal. A compaction that drops a family's newest deletions lowers the tables' highest sequence number again, so the journal would
+    /// stay until that family's next flush (fjall issue 288).
     fn release_journals(&self) -> Result<(), StoreError> {
         for (keyspace, last_write) in self.families.iter().zip(&self.last_writes) {
             let (tree, last_write) = (&keyspace.tree, last_write.load(Ordering::Relaxed));
@@ -129,7 +130,7 @@ impl FjallStore {
         keyspace
             .major_compact()
             .map_err(|error| failure("compacting", error))?;
-        // The engine deletes the replaced files at the next flush of a non-empty write buffer.
+        // Flush again, because the engine deletes the replaced files only at the next flush of a non-empty write buffer.
         self.force_flush(keyspace)
     }
 
@@ -174,7 +175,8 @@ impl FjallStore {
         // Check for a running compaction before checking the version. A compaction that ends in between has changed the version.
         let is_busy = is_compacting(keyspace);
         if version() != before {
-            // A flush of any family deletes the replaced tables of all families. A flush of this family would add work.
+            // A flush of any family deletes the replaced tables of all families. Flush another family, because a flush of this family would
+            // add a table to level 0, which would have to be drained too.
             let [meta, ledger] =
                 [Family::Meta, Family::Ledger].map(|it| &self.families[it as usize]);
             self.force_flush(if keyspace == meta { ledger } else { meta })?;
@@ -223,8 +225,8 @@ impl FjallStore {
         self.compact_halted()?;
         self.release_journals()?;
         while self.drop_forgotten_tables(Family::Log)? {}
-        // The engine keeps a flushed buffer in memory until it next rotates the buffer of any family. Without this rotation
-        // of a small buffer, the large buffers would take twice their size.
+        // Rotate the small write buffer of `Meta` to free the flushed buffers of rows and logs. The engine keeps a flushed buffer in memory
+        // until it next rotates the buffer of any family, so the large buffers would otherwise take twice their size.
         let retains = |keyspace: &Keyspace| keyspace.tree.version_free_list_len() > 0;
         if self.tuning.has_large_buffers() && (retains(data) || retains(log)) {
             let rotated = self.families[Family::Meta as usize].rotate_memtable();
@@ -233,14 +235,15 @@ impl FjallStore {
         self.estimate_garbage()
     }
 
-    /// Drops the tables that are completely inside one forgotten range, without reading them. Returns whether it found any.
+    /// Drops tables that are completely inside one *forgotten* range, without reading them. A range is forgotten if `Store::forget` has
+    /// declared that it will never be read again. Returns whether it found such a table.
     ///
     /// Logs grow at their ends, so no compaction reaches a table that holds only old entries of one log.
     fn drop_forgotten_tables(&self, family: Family) -> Result<bool, StoreError> {
         let keyspace = &self.families[family as usize];
         let find = || {
             let version = keyspace.tree.current_version();
-            // The engine deletes a journal only if a table has a later sequence number, so the newest table stays.
+            // Never drop the newest table. The engine needs its sequence number to determine that an old journal can be deleted.
             let newest = version
                 .iter_tables()
                 .max_by_key(|it| it.get_highest_seqno())?;

@@ -87,7 +87,8 @@ impl Records {
         Ok(records)
     }
 
-    /// The tables that the manifest lists, with their checksums and offsets. All files count if the manifest is unusable.
+    /// The tables that the manifest lists, each with its checksum and the number to add to its sequence numbers. If the manifest is
+    /// unusable, returns all table files without those values.
     #[allow(clippy::type_complexity, reason = "the type is used only here")]
     fn tables(&mut self, db: &Path) -> Result<Vec<(PathBuf, Option<(u128, u64)>)>, StoreError> {
         let family = Some(self.family);
@@ -137,7 +138,7 @@ impl Records {
     /// The key ranges that were lost before the current position.
     pub(in crate::store) fn lost(&self) -> Vec<LostRange> {
         let bounds = self.sources.iter().flat_map(|source| match source {
-            // The checksum is wrong although every block is valid.
+            // The file's checksum is wrong although every block is valid. The file is therefore another table, and any key may be lost.
             Source::Table(it, _, true) if it.lost.is_empty() && !it.has_other_damage => {
                 vec![(None, None)]
             }
@@ -155,7 +156,7 @@ impl Records {
         let mut problems: Vec<String> = all.iter().flat_map(|it| it.problems.clone()).collect();
         problems.sort();
         problems.dedup();
-        // A lost block explains a missing marker, and its range is reported.
+        // Do not report missing markers if a lost block may have held them. `Records::lost` already reports that block's key range.
         let ends_after_markers =
             |it: &LostRange| it.to.as_ref().is_none_or(|to| to[..] >= *markers::START);
         let may_lack_markers = all

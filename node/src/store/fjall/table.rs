@@ -75,7 +75,8 @@ impl TableFile {
         let Some(stored) = stored.filter(|it| xxh3_128(it) == header.checksum.into_u128()) else {
             return Ok(None);
         };
-        // Only the table's summary says whether blocks are compressed, and it may be damaged.
+        // Try to decompress the block, and otherwise use it as it is. Only the table's summary says whether blocks are compressed, and the
+        // summary may be damaged.
         let size = header.uncompressed_length as usize;
         let data = match lz4_flex::decompress(&stored, size) {
             Ok(plain) if plain.len() == size => Some(plain),
@@ -175,7 +176,8 @@ impl TableReader {
     fn read_other_sections(&mut self) -> Result<(), StoreError> {
         let sections = self.file.sections()?;
         self.has_other_damage = sections.is_empty();
-        // With a partitioned index, the section `tli` names the blocks of the section `index`.
+        // Choose the section that lists the data blocks. That is `tli`, the top-level index, unless the index is partitioned. In that case
+        // `tli` lists only the blocks of the section `index`, which lists the data blocks.
         let is_partitioned = sections.iter().any(|it| it.0 == b"index");
         let index: &[u8] = if is_partitioned { b"index" } else { b"tli" };
         for (name, range) in &sections {

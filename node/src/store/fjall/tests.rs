@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// The size of the tables in the tests of draining, which keeps their stores small.
 const SMALL_TABLE_BYTES: u64 = 16 << 10;
 
-/// In those tests, only the rows are larger than this.
+/// The largest family that the tests of draining compact as a whole, in bytes. Only the family of rows is larger, so only it is drained.
 const SMALL_FAMILY_BYTES: u64 = 256 << 10;
 
 const ROWS: u32 = 3000;
@@ -37,7 +37,7 @@ fn value(row: u32, round: u64) -> Bytes {
     (0..50).flat_map(word).collect()
 }
 
-/// Writes the values of `round` into a table of their own, or deletions if there is no round.
+/// Writes these rows and flushes them into a new table. `round` selects their values, and `None` deletes them.
 fn write_table(
     store: &FjallStore,
     family: Family,
@@ -111,7 +111,7 @@ fn tuning_is_applied_to_a_store_from_an_earlier_release() {
         });
         data.insert(&key(0)[..], &value(0, 0)[..]).unwrap();
         data.rotate_memtable_and_wait().unwrap();
-        // One table of the last level, with a whole filter.
+        // Move the table to the last level. Its filter is not partitioned, as in earlier releases.
         let strategy = Arc::new(fjall::compaction::Leveled::default());
         data.tree.compact(strategy, 0).unwrap();
     }

@@ -51,9 +51,9 @@ const RUNS_MAX: u64 = 18;
 /// Level 0 of one family may take the disk's size divided by this number, so that compactions fit on a small disk.
 const DISK_DIVISOR: u64 = 40;
 
-/// The size of the tables that compactions write, in bytes. The level below level 0 holds one such table for each run.
-/// It is thus a little smaller than level 0 with the largest buffers, and a second compaction starts a new level
-/// instead of rewriting the result of the first.
+/// The size of the tables that compactions write, in bytes. The target size of the level below level 0 is one such table for each run. With
+/// the largest buffers, that is a little less than a full level 0. The result of one compaction of level 0 thus fills that level, so the
+/// second compaction starts a new level instead of rewriting that result.
 pub(super) const TABLE_BYTES: u64 = 48 * MIB;
 
 /// The smallest limit on the journals' size that the engine accepts, in bytes.
@@ -69,7 +69,7 @@ pub(super) struct Tuning {
     pub(super) block_cache_bytes: u64,
     /// The size of each of the two large write buffers, for the rows and for the logs.
     buffer_bytes: u64,
-    /// The runs of rows or logs that start a compaction of level 0.
+    /// The number of runs in level 0 that starts a compaction of the rows or the logs.
     runs: u64,
 }
 
@@ -84,7 +84,7 @@ impl Tuning {
         let level_bytes = disk_bytes.unwrap_or(u64::MAX) / DISK_DIVISOR;
         let wanted = (cache_bytes / BUFFERS_IN_MEMORY).min(level_bytes / RUNS_MIN);
         let buffer_bytes = wanted.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) / MIB * MIB;
-        // The pinned filters of level 0 take memory too, so the number of runs grows with the buffers.
+        // Each run keeps its filter in memory, so allow more runs only with larger buffers, which imply a larger cache.
         let runs = (buffer_bytes / (2 * MIB)).min(level_bytes / buffer_bytes);
         let charged = (BUFFERS_IN_MEMORY * buffer_bytes).saturating_sub(BUFFER_MEMORY_UNCHARGED);
         Tuning {
@@ -190,7 +190,7 @@ impl Tuning {
             for (option, wanted) in self.encoded_options(family) {
                 let key = [&b"c"[..], &key[1..], option.as_bytes()].concat();
                 let stored = catalog.get(&key, SeqNo::MAX)?;
-                // A missing option is damage, which the engine reports.
+                // Change only the options that exist. A missing option is damage, which the engine reports when it opens the database.
                 if stored.is_some_and(|it| it[..] != wanted[..]) {
                     changes.insert(key, wanted);
                 }
@@ -199,14 +199,14 @@ impl Tuning {
         if changes.is_empty() {
             return Ok(false);
         }
-        // A compaction keeps the value with the highest sequence number.
+        // Number the new values above all existing values, because a compaction keeps the value with the highest sequence number.
         seqno.fetch_max(catalog.get_highest_seqno().map_or(0, |it| it + 1));
         let mut ingestion = catalog.ingestion()?;
         for (key, value) in &changes {
             ingestion.write(&key[..], &value[..])?;
         }
         ingestion.finish()?;
-        // The engine compacts its catalog only when it creates a keyspace.
+        // Compact now to remove the old values, because the engine compacts its catalog only when it creates a keyspace.
         catalog.major_compact(TABLE_BYTES, SeqNo::MAX)?;
         Ok(true)
     }

@@ -50,7 +50,7 @@ pub(super) struct DataKey {
     pub(super) secret: Secret,
 }
 
-/// The key of the file itself.
+/// The key that encrypts the list of data keys in the file. The file stores it only as the provider wrapped it.
 pub(super) struct FileKey {
     cipher: Cipher,
     wrapped: Vec<u8>,

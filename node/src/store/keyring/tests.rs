@@ -11,7 +11,7 @@ use crate::provider::tests::in_file;
 use crate::store::verify::verify;
 use crate::store::{Engine, Options, open_with, record};
 
-/// Has no repeated part, so that compression leaves it unchanged.
+/// The value that the tests search for in the store's files. It has no repeated part, so that compression leaves it unchanged.
 const CANARY: &[u8] = b"Qx7-canary/Zp2+w9";
 
 struct Disk {

@@ -1,7 +1,8 @@
 //! The writes that are not yet durable.
 //!
-//! Each group has one *layer*, which holds the group's last write to each key. The same list of writes is the batch that
-//! the store applies, so a write is never copied, and a record that several steps of a group write is stored once.
+//! A *group* is the unit of group commit: the writes of several steps of the core, which are stored with one batch and one sync. Each group
+//! has one *layer*, which holds the group's last write to each key. The same list of writes is the batch that the store applies, so a write
+//! is never copied, and a record that several steps of a group write is stored once.
 //!
 //! Nearly all reads are for single keys, so a layer is indexed by hash. The first scan of a family adds an ordered index.
 
@@ -30,9 +31,9 @@ type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 #[derive(Debug, Default)]
 pub struct Pending {
     layers: VecDeque<Layer>,
-    /// Randomly keyed, because clients choose the keys.
+    /// Randomly seeded, because clients choose the keys and could otherwise cause hash collisions.
     hasher: RandomState,
-    /// The number of writes in the last shared batch. The next layer starts with this capacity.
+    /// The number of writes in the batch that `share` returned last. The next layer starts with this capacity.
     expected: usize,
 }
 
@@ -121,7 +122,7 @@ impl Pending {
         }
     }
 
-    /// The batch of the newest group, or `None` if that group has no writes. The writes stay pending.
+    /// Returns the batch of `group`, which must be the newest group, or `None` if it has no writes. The writes stay pending.
     pub(crate) fn share(&mut self, group: u64) -> Option<Arc<Vec<Write>>> {
         let layer = self.layers.back().filter(|it| it.group == group)?;
         self.expected = layer.writes.len();

@@ -52,7 +52,7 @@ fn get(overlay: &Overlay<'_>, key: &str) -> Option<Bytes> {
 }
 
 #[test]
-fn a_pending_write_hides_what_is_stored_until_its_group_is_retired() {
+fn a_pending_write_hides_the_stored_value_until_its_group_is_removed() {
     let store = memory();
     store
         .apply(&[write("a", Some("old")), write("b", Some("old"))])
@@ -164,7 +164,8 @@ fn a_scan_ends_where_the_visitor_breaks() {
     }
 }
 
-/// Compares the overlay with a plain map, for random groups of which some are applied and retired.
+/// Compares the overlay with a plain map, for random groups. Some groups are also applied to the store, and most of those are then removed
+/// from the pending writes.
 #[test]
 fn the_overlay_reads_as_if_everything_were_stored() {
     let mut rng = StdRng::seed_from_u64(7);

@@ -15,7 +15,7 @@ use super::{SledState, failure, item_key};
 use crate::store::raw::{RawView, Visit, guarded};
 use crate::store::{Engine, StoreError};
 
-/// The most pairs that a scan reads while it holds the lock, so that it does not delay a batch for long.
+/// The most pairs that a scan reads while it holds the lock that blocks batches, so that it does not delay a batch for long.
 const PAGE_PAIRS_MAX: usize = 256;
 
 /// The approximate limit on the bytes of values that a scan reads while it holds the lock.

@@ -16,7 +16,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::{envelope, messages, number};
 use crate::wire::{decode_envelope, encode_envelope};
 
-/// The core's types and variants that are converted field by field. The others travel as stored records, which the core tests.
+/// The core's types and variants that are converted field by field. The others are sent in their stored encoding, which the core tests.
 const CONVERTED: &str = "Envelope Receiver Place Heartbeat Echo Append Run Prefix Statement Snapshot End Readmit Handover \
     HandoverRest Vote Delegate Delegated Promise Promises ReadAnswer Request RequestId Reply Refusal Receipt Scan ScannedRow \
     Read Written Page Committed Acknowledge ExchangeRequest ExchangeReply Pull Entries Prepare Promised Accept Accepted Nack \
@@ -62,7 +62,7 @@ fn random_like(value: &Value, random: &mut StdRng) -> Value {
         Value::U64(_) => Value::U64(random.random::<u64>() | 1),
         Value::I64(_) => Value::I64(random.random::<i64>() | 1),
         Value::String(_) => Value::String(random.random::<u32>().to_string()),
-        // A stored record never starts with 0xff, so a field that holds a record is rejected.
+        // No stored record starts with 0xff. If the field holds a record, the decoder therefore rejects this value, and the test skips it.
         Value::Bytes(_) => Value::Bytes(Bytes::from(vec![0xff, random.random::<u8>()])),
         other => other.clone(),
     }
@@ -123,7 +123,7 @@ fn every_field_of_a_peer_message_survives_the_conversions() {
                 continue;
             }
             let value = random_like(&value, &mut random);
-            // A decoder that rejects the value does not ignore the field.
+            // Skip a value that the decoder rejects. The rejection already shows that the decoder does not ignore the field.
             let Ok(received) = decode(&with_scalar(example.clone(), index, &value)) else {
                 continue;
             };

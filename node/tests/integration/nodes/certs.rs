@@ -158,7 +158,7 @@ async fn call_all(channel: &Channel) -> Vec<(String, Result<(), Status>)> {
     ] {
         for method in pool.get_service_by_name(service).unwrap().methods() {
             let path = format!("/{service}/{}", method.name());
-            // Anyone may open a `Pipe`. Its requests are tested separately.
+            // Skip `Pipe`, the stream that carries many requests, because anyone may open it. `ask_a_pipe` tests a request on it.
             if method.name() == "Pipe" {
                 continue;
             }
@@ -250,8 +250,8 @@ async fn every_call_is_rejected_without_a_certificate_of_the_cluster() {
     fs::copy(authority.path().join("ca.crt"), other.path().join("ca.crt")).unwrap();
     for shown in UNTRUSTED {
         let folder = if shown == "ended" { &authority } else { &other };
-        // In TLS 1.3, a client learns that its certificate was rejected only after its side of the
-        // handshake.
+        // Either the connection or its first call must fail. In TLS 1.3, a client learns that its certificate was rejected only after its
+        // side of the handshake.
         if let Ok(channel) = channel(folder.path(), shown, address).await {
             let mut client = Grpc::new(channel);
             assert!(
@@ -376,7 +376,7 @@ async fn refuses(mut client: Grpc<Channel>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_node_that_a_certificate_names_may_link() {
+async fn a_peer_connection_requires_the_certificate_of_the_node_named_in_its_handshake() {
     let authority = certificates();
     let mut cluster = secured(3, authority.path().to_owned());
     let settings = cluster.settings(0).clone();
@@ -465,7 +465,7 @@ async fn broken_handshakes_do_not_delay_other_clients() {
         }
         breaking.spawn(async move {
             let mut stream = TcpStream::connect(address).await.unwrap();
-            // The node may have closed it already.
+            // Send an invalid TLS record. Ignore errors, because the node may have closed the connection already.
             let _ = stream.write_all(&[0x16, 3, 1, 0, 4, 9, 9, 9, 9]).await;
         });
     }

@@ -69,7 +69,7 @@ async fn follow(cluster: &Cluster, node: usize, level: Level, cursor: String, co
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() {
+async fn a_new_change_stream_at_level_stable_advances_after_a_node_is_force_removed() {
     let mut cluster = with_shared_region(4);
     let (mut first, mut doomed) = (cluster.client(0).await, cluster.client(2).await);
     doomed.put_when_there_is_a_quorum("before", "value").await;
@@ -80,7 +80,7 @@ async fn a_new_stable_watch_advances_after_a_node_is_removed_with_accept_loss() 
     cluster.stop(2).await;
     give_up(&cluster, "node-2").await;
 
-    // Each node of the first region has to gather the page, because it holds only some of the shards.
+    // Nodes 0 and 3 each hold only some shards of the first region, so each must fetch part of a page from the other.
     let rows = until(async || page(&cluster, 0, Level::Stable, From::Rows(true)).await).await;
     assert!(rows.lost.is_empty(), "{:?}", rows.lost);
     assert!(rows.changes.iter().any(|it| it.key == "before"));
@@ -102,7 +102,7 @@ async fn a_cursor_stays_valid_when_the_only_region_loses_a_node() {
         let key = format!("key-{number}");
         client.put_when_there_is_a_quorum(&key, "value").await;
     }
-    // Waiting for the stable time gives the nodes time to truncate their logs.
+    // Reading at level stable waits until every replica has the writes, which gives the nodes time to truncate their logs.
     follow(&cluster, 0, Level::Stable, start.cursor.clone(), 20).await;
     until(async || apply(&cluster, 0, &setting(&["nodes.node-1=none"])).await).await;
     until(async || {
@@ -122,7 +122,8 @@ async fn a_wiped_node_rejects_old_cursors_but_accepts_old_start_times() {
     let old = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("lost", "value").await;
-    // The time of a startup is known only to within 20 ms.
+    // The wiped node will reject the cursors from before its startup. It estimates that time up to 20 ms too early, so let the old cursor
+    // age by more than that.
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     cluster.stop(0).await;
     std::fs::remove_dir_all(&cluster.settings(0).data_dir).unwrap();

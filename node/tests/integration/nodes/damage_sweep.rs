@@ -1,7 +1,7 @@
 //! Damages each file of a data directory in each way, and starts a node on the result.
 //!
-//! Only two outcomes pass. The node serves every acknowledged write, or it reports the damage and gives no wrong answer. The node is
-//! the only voter, so a forgotten vote shows as a wrong strong read.
+//! Only two outcomes pass. The node serves every acknowledged write, or it reports the damage and gives no wrong answer. The node is the
+//! only voter, so if it silently loses a value that it has accepted, a strong read is wrong.
 //!
 //! The tests run a seeded sample of the cases. `HANSA_SWEEP=all` runs every case.
 
@@ -62,7 +62,7 @@ async fn copy_running(from: &Path, to: &Path) {
             .collect::<Vec<_>>()
     };
     let began = Instant::now();
-    // The copy is a possible state only if no file changed meanwhile.
+    // Repeat until no file changes during the copy. Otherwise, the copy could mix states that never existed together.
     loop {
         let before = state();
         let _ = fs::remove_dir_all(to);
@@ -146,7 +146,7 @@ impl Subject {
         let mut cases = Vec::new();
         for file in files(&self.path("newer")) {
             let content = fs::read(self.path("newer").join(&file)).unwrap();
-            // Journals are preallocated.
+            // Count only the bytes before the trailing zeros, because journals are preallocated.
             let used = content
                 .iter()
                 .rposition(|it| *it != 0)
@@ -286,7 +286,7 @@ async fn no_damage_after_a_clean_stop_causes_a_silent_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_damage_after_a_kill_with_several_journals_causes_a_silent_loss() {
     let subject = Subject::new(true).await;
-    // Only journals store the ballast uncompressed.
+    // Count the journals by looking for the long runs of `x` that `fill_a_journal` wrote. Only journals store them uncompressed.
     let holds_ballast = |file: &PathBuf| {
         let content = fs::read(subject.path("newer").join(file)).unwrap();
         content

@@ -89,7 +89,8 @@ async fn put_strong(client: &mut Client, request_id: Option<v1::RequestId>) -> v
     }
 }
 
-/// The bytes that a node sends for one strong put, in a cluster with this stored format. The key has 7 kB of request IDs.
+/// The bytes that a node sends for one strong put, in a cluster with this stored format. Earlier puts have left about 7 kB of request IDs
+/// in the key's row.
 async fn bytes_of_a_strong_put(format: u8) -> u64 {
     let mut cluster = Cluster::start_with(2, Engine::Memory, |settings| {
         settings[0].metrics_listen = Some("127.0.0.1:0".parse().unwrap());
@@ -110,7 +111,7 @@ async fn bytes_of_a_strong_put(format: u8) -> u64 {
     for session in 2..120 {
         put_strong(&mut client, id(session)).await;
     }
-    // Background messages can add to any single measurement.
+    // Take the lowest of five measurements, because background messages can add to any single one.
     let mut least = u64::MAX;
     for session in 120..125 {
         let sent = || cluster.counter(0, "hansa_peer_bytes_total", "direction=\"sent\"");
@@ -125,7 +126,7 @@ async fn bytes_of_a_strong_put(format: u8) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_ids_are_sent_as_differences_from_format_3_on() {
+async fn format_3_sends_only_the_changed_request_ids_of_a_row_in_a_strong_put() {
     let (whole, difference) = tokio::join!(bytes_of_a_strong_put(2), bytes_of_a_strong_put(3));
     assert!(whole > 5000 && difference < 2500, "{whole}, {difference}");
 }

@@ -94,7 +94,8 @@ async fn request_ids_count_concurrent_writes_once_across_a_failover() {
         assert_eq!(send(&cluster, 1, "update", &visit, 200).await["total"], "1");
     }
 
-    // Two nodes must not both adopt an ID whose issuer they do not know.
+    // Both remaining nodes must reject each malformed ID. That includes an ID whose clock value names an unknown node as its issuer: if
+    // each node treated the ID as its own, both could apply the write.
     let issued = &visit["options"]["request_id"]["issued_hlc"];
     let issued: u64 = issued.as_str().unwrap().parse().unwrap();
     let malformed = [
@@ -139,7 +140,7 @@ async fn strong(cluster: &Cluster, call: &str, mut body: Value, expected: u16) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_rise_and_failed_conditions_report_the_current_value() {
+async fn fencing_numbers_rise_and_failed_conditions_report_the_current_value() {
     let mut cluster = start(1);
     let node = &cluster;
     let cas = "compare_and_set";

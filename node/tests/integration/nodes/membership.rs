@@ -21,8 +21,8 @@ pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<
     }
 }
 
-/// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have the first configuration, which does not
-/// come from an applied topology.
+/// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have the first configuration, which they derive
+/// from their topology files.
 async fn configured(regions: usize) -> Cluster {
     let cluster = Cluster::start_with(regions, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
@@ -151,7 +151,7 @@ async fn a_node_force_removed_during_rebalancing_is_listed_once_in_the_changes()
 async fn plan_is_rejected_for_the_same_reason_as_the_change() {
     let mut cluster = configured(3).await;
     for plan_only in [true, false] {
-        // The node that receives the request is certainly reachable.
+        // Try to force-remove node 0. It receives the request itself, so it certainly counts as reachable.
         let request = ApplyTopologyRequest {
             plan_only,
             ..giving_up("node-0")
@@ -166,7 +166,7 @@ async fn plan_is_rejected_for_the_same_reason_as_the_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_removed_while_down_does_not_hold_the_format_back() {
+async fn a_node_removed_while_down_does_not_block_the_upgrade_of_the_stored_format() {
     let mut cluster = configured(3).await;
     cluster.stop(2).await;
     cluster.stop(0).await;
@@ -177,7 +177,7 @@ async fn a_node_removed_while_down_does_not_hold_the_format_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_uses_its_file_learns_of_its_removal_even_if_its_name_was_reused() {
+async fn a_node_that_uses_its_topology_file_learns_of_its_removal_even_if_its_name_was_reused() {
     let mut cluster = configured(3).await;
     let mut old = cluster.client(2).await;
     old.put_when_there_is_a_quorum("key", "value").await;

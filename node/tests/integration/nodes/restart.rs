@@ -184,7 +184,7 @@ async fn the_scrub_reports_damage_in_a_large_store_and_the_next_startup_rejects_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_disk_refills_and_does_not_vote() {
+async fn a_node_that_lost_its_disk_fetches_rows_from_its_peers_and_does_not_vote() {
     let mut cluster = Cluster::start(3, Engine::Memory);
     let mut first = cluster.client(0).await;
     first.put_when_there_is_a_quorum("key", "value").await;

@@ -88,7 +88,7 @@ async fn an_open_stream_does_not_keep_the_node_from_stopping() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_does_not_wait_for_delayed_acknowledgements() {
+async fn a_call_does_not_wait_for_delayed_tcp_acknowledgements() {
     let mut cluster = Cluster::start(1, Engine::Memory);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("key", "value").await;

@@ -12,8 +12,9 @@ use crate::nodes::support::{Cluster, PATIENCE};
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// A service manager kills a process that keeps running after it has reported that it is stopping. The nodes run in a separate
-/// process, because environment variables apply to all nodes in a process.
+/// A service manager kills a process that keeps running after it has reported that it is stopping, so a node that restarts within its
+/// process must not report that. The test runs itself in a child process for the nodes, because `NOTIFY_SOCKET` applies to all nodes in a
+/// process.
 #[test]
 fn an_evicted_node_that_restarts_in_process_does_not_report_stopping() {
     if std::env::var_os(SOCKET).is_some() {
@@ -43,7 +44,7 @@ fn an_evicted_node_that_restarts_in_process_does_not_report_stopping() {
         {
             heard.push(word);
         }
-        // If the child has closed its input, it has failed, and its output gives the reason.
+        // Let the child continue. Ignore errors: a child that has closed its input has failed, and its output gives the reason.
         let _ = writeln!(go_on);
     }
     let nodes = nodes.wait_with_output().unwrap();
@@ -94,7 +95,7 @@ async fn evict_one_of_three() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.restart(2).await;
-    // The node sets its old store aside when it restarts with an empty store.
+    // The evicted node restarts itself with an empty store. Wait until it has moved its old store to a directory `outdated-*`.
     let store = cluster.store_path(2);
     let is_outdated = || {
         let mut names = std::fs::read_dir(store.parent().unwrap()).unwrap();

@@ -75,7 +75,7 @@ pub(crate) async fn serve(
     server::run(settings, listeners, shutdown).await
 }
 
-/// Settings of one node over `dir`, on ports the operating system chooses.
+/// The settings of node `number` in a cluster of `nodes` nodes, with the data directory `dir` and ports that the operating system chooses.
 pub(crate) fn settings(nodes: usize, number: usize, dir: &Path, engine: Engine) -> Settings {
     let name = format!("node-{number}");
     let mut settings = Settings::new(&name, dir.to_owned(), topology(nodes)).unwrap();
@@ -281,7 +281,7 @@ fn options(level: Level, token: &[u8]) -> Option<v1::RequestOptions> {
 }
 
 impl Client {
-    /// Connects, waiting for the node to accept.
+    /// Creates a client, which connects at its first call.
     pub(crate) async fn connect(address: &str) -> Client {
         let channel = Endpoint::from_shared(format!("http://{address}"))
             .unwrap()
@@ -345,7 +345,7 @@ impl Client {
         self.kv.atomic(request).await.map(|_| ())
     }
 
-    /// The numbers in the registers under one key, in one page.
+    /// Scans one page of the registers under a partition key, and parses their values as numbers.
     pub(crate) async fn all_under(&mut self, key: &str) -> Result<Vec<i64>, Status> {
         let request = v1::ScanRequest {
             keyspace: KEYSPACE.to_owned(),

@@ -44,7 +44,7 @@ async fn readers_never_see_half_of_an_atomic_write() {
         let mut client = cluster.client(number).await;
         readers.push(tokio::spawn(async move {
             let (begun, mut seen) = (std::time::Instant::now(), std::collections::BTreeSet::new());
-            // The last transfer leaves nothing on one side.
+            // Read until the last transfer is visible, which moves the whole sum to `cash`.
             while !seen.contains(&vec![SUM, 0]) {
                 let found = client.all_under("anna").await.unwrap();
                 assert!(

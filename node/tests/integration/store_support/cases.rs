@@ -88,7 +88,8 @@ pub(crate) fn order(bench: &Bench) {
     let mut sorted: Vec<Vec<u8>> = (0..600u32)
         .map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()[..1 + n as usize % 4].to_vec())
         .chain([vec![0], vec![0, 0], vec![0xff; 40], vec![0xff]])
-        // Runs of `ff` defeat the backward iterator of `sled`. Runs of `00` have no key between them.
+        // Add keys with runs of `ff`, on which the backward iterator of `sled` fails. Also add keys that differ only by trailing zeros. No
+        // key lies between two such neighbors, which is the hard case for the adapter's bisection of the key space.
         .chain(
             (0..600u32).map(|n| vec![0x41, (n / 25) as u8, 0xff, 0xff, 0xff, 0xff, (n % 25) as u8]),
         )
@@ -384,7 +385,7 @@ pub(crate) fn reopen(engine: Engine) {
             .flat_map(|i| Family::ALL.map(|family| put(family, format!("{n}/{i}"), noise(1, 9000))))
             .collect();
         store.apply(&batch).unwrap();
-        // A clean shutdown keeps the applied writes even without a sync.
+        // Sync only in every second round, because a clean shutdown must keep the applied writes even without a sync.
         if n % 2 == 0 {
             store.sync().unwrap();
         }

@@ -1,4 +1,6 @@
-//! Processes that are killed, and disks that lose their power or fail.
+//! Conformance cases for processes that are killed, and for disks that lose their power or fail.
+//!
+//! The workload is a series of numbered *groups*, each of which is one batch of writes (`groups.rs`).
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -196,7 +198,7 @@ pub(crate) fn failed_sync(engine: Engine) {
     assert_eq!(groups::check(&*store, Some(0)), Ok(Some(0)), "reads go on");
     drop(store);
     if engine == Engine::Sled {
-        // A thread of sled's pool may still hold the file and its lock, which prevents unmounting the disk.
+        // Wait for the lock of sled's file. A thread of sled's pool may still hold the file open, which prevents unmounting the disk.
         let mut wait = Command::new("flock");
         wait.args(["-w", "60", "0"]).stdin(file.unwrap());
         assert!(wait.status().unwrap().success());

@@ -1,8 +1,9 @@
 //! The workload of the crash tests: groups of writes that can be verified afterwards.
 //!
-//! Group `n` overwrites place `n % PLACES`. It writes sixteen keys in three families, with values of 1 B to 1
-//! MiB that are derived from `n`. It also writes `n` to the place's stamp and to the key `last`, both in `Meta`.
-//! The check can therefore detect a torn group, a lost group and a wrong byte.
+//! A *group* is one batch. It overwrites one *place*, which is a set of sixteen keys in three families. Group `n` writes to place
+//! `n % PLACES`, with values of 1 B to 1 MiB that are derived from `n`. It also writes `n` to two keys in `Meta`: the place's *stamp*,
+//! which names the group that wrote the place last, and the key `last`. The check can therefore detect a torn group, a lost group and a
+//! wrong byte.
 
 use std::sync::LazyLock;
 

@@ -135,7 +135,7 @@ fn damage(db: &Path, rng: &mut StdRng) {
     loop {
         let path = &all[rng.random_range(0..all.len())];
         let file = File::options().read(true).write(true).open(path).unwrap();
-        // Files are allocated far ahead; the records are in the first part.
+        // Engines preallocate their files, so choose a position in the first 300 KiB, where the records are.
         let used = file.metadata().unwrap().len().min(300 << 10);
         let at = rng.random_range(0..used);
         let mut bytes = [0; 512];
@@ -153,8 +153,8 @@ fn damage(db: &Path, rng: &mut StdRng) {
     }
 }
 
-/// Whatever happens to the files, the store never panics and never serves a wrong byte. It may report damage,
-/// fail to open, or lose records. The store sequence exists to detect lost records.
+/// Whatever happens to the files, the store never panics and never serves a wrong byte. It may report damage, fail to open, or lose
+/// records. A node detects lost records with its sequence file, which this case does not use.
 pub(crate) fn damaged_files(engine: Engine) {
     let mut rng = StdRng::seed_from_u64(3);
     let (mut refused, mut reported, mut missing, mut untouched) = (0, 0, 0, 0);

@@ -1,4 +1,4 @@
-//! Runs two nodes of the stored cluster in this process, and prints all rows as text.
+//! Runs the two nodes of a fixture in this process, and formats all their rows as text.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -129,7 +129,7 @@ pub(crate) fn options(level: Level) -> Option<RequestOptions> {
 /// Reads all rows of all keyspaces at this level, and returns them in order, one per line.
 pub(crate) async fn rows(kv: &mut KvClient<Channel>, level: Level) -> String {
     let mut lines = Vec::new();
-    // Scans do not support level strong, because each row is a separate strong object.
+    // List the keys at level session instead of strong. A strong operation covers only one row, so scans do not support that level.
     let pages = match level {
         Level::Strong => Level::Session,
         level => level,

@@ -1,5 +1,7 @@
-//! Upgrades a format 1 cluster node by node. The cluster has an evicted region, and a node whose logs were closed. Both return
-//! during the test, and a new node is added.
+//! Upgrades a format 1 cluster node by node. The cluster has an evicted region, and a node whose logs were closed. Both return during the
+//! test, and a new node is added.
+//!
+//! When a node is down for some seconds, the other replicas in its region *close* its replication logs: they agree on where the logs end.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -137,7 +139,7 @@ pub(crate) async fn make(program: &str) {
     add(&at(EVICTED), "wide", 10, Level::Eventual).await;
     alone.stop();
 
-    // An eviction needs a quorum of every shard.
+    // Start all nodes outside the region to evict, including the killed node, because an eviction needs a quorum of every shard.
     let mut nodes: Vec<Node> = (0..EVICTED).map(start).collect();
     is_ready(&at(0)).await;
     let evict = EvictRegionRequest {
@@ -153,7 +155,7 @@ pub(crate) async fn make(program: &str) {
     tokio::time::sleep(LOGS_ENDED).await;
     add(&at(0), "home", 100, Level::Strong).await;
     nodes.into_iter().for_each(Node::stop);
-    // Reopening makes the engine truncate its preallocated files.
+    // Start and stop each node once more. Reopening makes the engine truncate its preallocated files, which shrinks the fixture.
     for node in 0..NEW {
         let alone = start(node);
         until(async || levels(&at(node)).await.map(drop)).await;

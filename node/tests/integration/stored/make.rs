@@ -25,7 +25,7 @@ use super::{ADDED, KEPT, STORED, evicted, file, pack};
 /// How many times all nodes are restarted.
 const RESTARTS: u32 = 5;
 
-/// After a node has been down this long, the other nodes of its region have closed its logs.
+/// After a node has been down this long, the other nodes of its region have *closed* its logs: they have agreed on where the logs end.
 pub(crate) const LOGS_ENDED: Duration = Duration::from_secs(10);
 
 /// The time to live of the values that must have expired in the fixture.
@@ -110,8 +110,8 @@ async fn fixtures_are_made_again_on_request() {
     }
 }
 
-/// Exercises format 2. The first node pauses until its neighbors close its log, and then continues the log. A keyspace is
-/// added.
+/// Creates the data that format 2 introduced. Adds a keyspace, which is recorded only in the stored configuration. Then pauses the first
+/// node until the other nodes have closed its logs, and resumes it, so that it appends to those logs again.
 async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, format: u8) {
     let nodes = NODES.map(|(name, port)| Node::start(program, dir, engine, name, port));
     let mut client = Client::connect().await;
@@ -139,7 +139,7 @@ async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, forma
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Simulates a long life of the cluster in about a minute. Returns the rows at the end.
+/// Runs several rounds of writes and restarts, and then loses the third node. Takes about a minute. Returns the rows at the end.
 async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
     let start = |nodes: &[(&str, u16)]| -> Vec<Node> {
         let start = |&(name, port): &(&str, u16)| Node::start(program, dir, engine, name, port);
@@ -161,7 +161,7 @@ async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
     tokio::time::sleep(LOGS_ENDED).await;
     client.write(RESTARTS).await;
     kept.into_iter().for_each(Node::stop);
-    // Reopening makes the engine truncate its preallocated files.
+    // Start the nodes once more. Reopening makes the engine truncate its preallocated files, which shrinks the fixture.
     let kept = start(&NODES[..KEPT.len()]);
     let mut client = Client::connect().await;
     // Wait, so that no value expires between a scan and the reads of its rows.
@@ -233,7 +233,7 @@ impl Client {
         }
         self.put("register", "written again", "the same", level)
             .await;
-        // The engine's journal compresses long values.
+        // Include a long value, because version 0.1.0 compresses long values in the engine's journal.
         let long = format!("long {name} ").repeat(REPEATED);
         self.put("register", &format!("long-{name}"), &long, level)
             .await;

@@ -16,7 +16,7 @@ use hansa_proto::v1::{Level, TopologyRequest};
 
 use cluster::{KEPT, Nodes, rows};
 
-/// The formats and engines that have a fixture. Both engines store the same records.
+/// The formats and engines that have a fixture. Both engines store the same records, so one fixture is enough for `sled`.
 const STORED: [(u8, Engine); 5] = [
     (1, Engine::Fjall),
     (1, Engine::Sled),
@@ -70,7 +70,7 @@ async fn data_of_the_first_release_is_read_completely_on_sled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_a_continued_log_and_a_configuration_is_read_completely() {
+async fn data_of_format_2_is_read_completely() {
     opens_whole(STORED[2]).await;
 }
 

@@ -10,7 +10,7 @@
 use std::fs;
 use std::path::Path;
 
-/// Packs the files under `dir`, except for lock files.
+/// Packs all files under `dir`.
 pub(crate) fn pack(dir: &Path) -> Vec<u8> {
     let mut out = Vec::new();
     add(dir, dir, &mut out);

@@ -26,7 +26,7 @@ fn founded() -> Names {
     file.names().unwrap()
 }
 
-/// Applies values, and reads the result back from its configuration.
+/// Applies `--set` overrides, encodes the result as a configuration, and decodes that configuration again.
 fn applied(names: &Names, values: &[String], reuse: &Reuse) -> Names {
     let wanted = names.decided().with_values(values).unwrap();
     let (next, _) = names.applying(&wanted, &[], 0, reuse).unwrap();
@@ -104,7 +104,7 @@ fn number_of_a_force_removed_node_is_not_reused() {
 }
 
 #[test]
-fn nothing_is_recorded_or_reused_before_format_3() {
+fn joins_are_not_recorded_and_numbers_are_not_reused_before_format_3() {
     let old = Reuse {
         is_supported: false,
         ..supported()
@@ -117,7 +117,7 @@ fn nothing_is_recorded_or_reused_before_format_3() {
 }
 
 #[test]
-fn former_holder_is_recognized_by_both_sides_of_a_handshake() {
+fn both_sides_of_a_handshake_detect_a_node_whose_number_was_reused() {
     let reuse = supported();
     let stale = joined(&founded(), "eu", NODES_BEFORE_REUSE, &reuse);
     let current = joined(&left(&stale, NODES_BEFORE_REUSE, &reuse), "eu", 1, &reuse);
@@ -131,7 +131,7 @@ fn former_holder_is_recognized_by_both_sides_of_a_handshake() {
 }
 
 #[test]
-fn retry_may_name_a_node_whose_name_is_forgotten() {
+fn retry_may_name_an_unknown_node_once_node_numbers_are_reused() {
     assert_eq!(founded().first_node_of_retry("gone"), None);
     let names = after_many_joins(&supported());
     let gone = names.first_node_of_retry("gone").unwrap();

@@ -28,7 +28,7 @@ fn zoned(zones: &str) -> TopologySpec {
     file.with_values(&set).unwrap()
 }
 
-/// The names of the configuration that follows `names` when `wanted` is applied.
+/// Applies `wanted` to `names`, encodes the result as a configuration, and decodes that configuration again.
 fn applied(names: &Names, wanted: &TopologySpec) -> Names {
     let reuse = Reuse {
         is_supported: true,
@@ -114,7 +114,7 @@ fn a_change_of_zones_rebalances_and_a_rollback_restores_their_names() {
         assert_eq!(moving.layout(), first.layout());
         let changes = first.decided().drift_of(moving.decided());
         assert!(changes.len() == 4 && changes.iter().all(|it| it.moves_data()));
-        // Another change during the move must not replace the zones from before the move.
+        // A second change during the rebalancing must not overwrite the saved zones that the rollback restores.
         let other = moving
             .decided()
             .with_values(&["keyspaces.carts.ttl=1h".to_owned()]);

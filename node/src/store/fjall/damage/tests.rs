@@ -35,7 +35,7 @@ fn store() -> (TempDir, PathBuf) {
         .apply(&(0..ROWS).map(write).collect::<Vec<_>>())
         .unwrap();
     store.sync().unwrap();
-    // This also drops the journal, from which the engine would recover the rows.
+    // Compact the rows into a table. This call also deletes the journal, from which the engine would recover the damaged rows.
     store.erase_deleted().unwrap();
     drop(store);
     let manifest = Manifest::read(&db_of(dir.path()), Some(Family::Data)).unwrap();

@@ -72,7 +72,8 @@ pub(in crate::store::fjall) fn check(db: &Path) -> Result<(), StoreError> {
             path_of(db, pair[0] + 1).display()
         )));
     }
-    // The engine syncs a journal before it writes to the next one.
+    // A journal is sealed if a newer journal has content. The engine syncs a journal before it writes to the next one, so a power loss
+    // cannot explain an unreadable batch in a sealed journal.
     let mut is_sealed = false;
     for path in numbers.iter().rev().map(|it| path_of(db, *it)) {
         let content = fs::read(&path).map_err(reading())?;
@@ -230,7 +231,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// One write of a batch. Hansa never clears a tree, so items of that kind are not read.
+/// One write of a batch. The journal format can also record the clearing of a whole tree. Hansa never clears a tree, so such entries are
+/// not parsed.
 pub(in crate::store::fjall) struct Item<'a> {
     pub(in crate::store::fjall) tree: u64,
     pub(in crate::store::fjall) key: &'a [u8],

@@ -28,7 +28,7 @@ fn journal(compression: CompressionType, values: &[&[u8]]) -> (TempDir, PathBuf,
         batch.commit().unwrap();
     }
     drop((tree, db));
-    // The file is extended in advance.
+    // Remove the zeros with which the engine has preallocated the file.
     cut(&path, length() as u64).unwrap();
     (dir, path, begins)
 }
@@ -48,7 +48,7 @@ fn engine_journals_are_intact_with_and_without_compression() {
     }
 }
 
-/// Removes each sector of the last batch in turn. The engine must open the rest, with all earlier batches.
+/// Zeroes each sector of the last batch in turn. After `drop_torn`, the engine must open the journal and keep the earlier batches.
 #[test]
 fn a_last_batch_that_lacks_a_sector_is_dropped() {
     let long = noise(3000);
@@ -99,7 +99,7 @@ fn a_complete_batch_with_changed_bytes_is_damaged() {
     assert_eq!(fs::read(&path).unwrap(), flipped, "nothing was changed");
 }
 
-/// Later writes must count as newer than the existing records, even after a crash.
+/// Also checks that writes after the journal was emptied count as newer than the existing records when the journal is replayed.
 #[test]
 fn a_long_journal_is_emptied_when_the_store_closes() {
     let dir = tempfile::tempdir().unwrap();
