@@ -805,8 +805,8 @@ impl<'a> CallExecution<'a> {
                 Applied::Maybe,
                 reason,
                 format!(
-                    "{why}; the write may have been applied, so check the data before writing \
-                     again"
+                    "{why}; the write may have been applied, so retry it with the same request ID, or \
+                     check the data before a new write"
                 ),
             ),
         }

@@ -14,7 +14,7 @@ use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
 use crate::request::Level;
 use crate::roster::Decree;
 use crate::tombstone::{Collect, Collected, Step};
-use crate::unstable::{Command, Envelope, Message, Reason, Refusal, Request};
+use crate::unstable::{Command, Envelope, History, HistoryPage, Message, Reason, Refusal, Request};
 use crate::version::{Ballot, Origin, ShardEpoch};
 use bytes::Bytes;
 
@@ -316,7 +316,15 @@ fn next_of_pages(message: &Message) -> Option<Message> {
         Message::Chain(_) => {
             Message::Transfer(Transfer::Page(Page::empty(SHARD, 1, ShardEpoch::default())))
         }
-        Message::Transfer(_) => Message::Seal(Sealing {
+        Message::Transfer(_) => {
+            let page = HistoryPage {
+                round: 1,
+                horizons: (Hlc::ZERO, Hlc::ZERO),
+                runs: Vec::new(),
+            };
+            Message::History(History::Page(SHARD, page))
+        }
+        Message::History(_) => Message::Seal(Sealing {
             writer: NodeId(1),
             ballot,
             step: SealStep::Promised,
