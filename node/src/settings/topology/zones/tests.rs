@@ -63,7 +63,7 @@ fn the_zones_of_a_file_reach_the_core_and_survive_printing() {
         [&[NodeId(3)][..], &[NodeId(1)], &[NodeId(0), NodeId(2)]]
     );
     assert_eq!(names.zone(NodeId(3)), Some("z"));
-    let error = crate::settings::TopologySettings::from_text("t".as_ref(), &text).unwrap_err();
+    let error = TopologySettings::from_text("t".as_ref(), &text).unwrap_err();
     assert!(error.to_string().contains("cannot represent"), "{error}");
     assert!(!zoned("").to_text().unwrap().contains("zone"));
 }
