@@ -10,7 +10,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use hansa_consistency::clock::Now;
 use hansa_consistency::key::{NodeId, Order};
-use hansa_consistency::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
+use hansa_consistency::layout;
+use hansa_consistency::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange, Write};
 use hansa_consistency::replica::Replica;
 use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
@@ -29,8 +30,8 @@ fn is_excused(event: &str, family: Family) -> bool {
         ) => true,
         // Stored format 1 recovers votes and ends logs with these messages. A heartbeat can carry a roster.
         ("readmit" | "handover" | "roster", _) | ("heartbeat", Family::Log | Family::Data) => true,
-        // A new configuration, a new epoch or a seal is rare. It restarts the operations in progress, or applies the end of a log.
-        ("chain" | "transfer" | "seal", _) => true,
+        // A new configuration or a seal is rare. It restarts the operations in progress, or applies the end of a log.
+        ("chain" | "seal", _) => true,
         // These predictions only estimate where the step stops, and which shards or rows it reaches.
         ("pull" | "collect_task" | "move_task", _) => true,
         _ => false,
@@ -120,7 +121,8 @@ impl Predictions {
         })
     }
 
-    /// Ends a step. A step that answers an earlier request is excused, because a scan that waited may reach other rows by now.
+    /// Ends a step. Two kinds of step are excused. One answers an earlier request, because a scan that waited may reach other rows by
+    /// now. The other adopts a new shard epoch, which is rare and restarts all operations on the shard.
     pub(super) fn observe(&mut self, effects: &[Effect]) {
         let (started, mut missed) = (self.started.take(), self.missed.take());
         for effect in effects {
@@ -134,6 +136,12 @@ impl Predictions {
                             ..
                         },
                 } => (Some(*to), *id),
+                Effect::Persist(writes) => {
+                    let is_epoch =
+                        |it: &Write| it.family == Family::Meta && it.key.starts_with(layout::EPOCH);
+                    missed = missed.filter(|_| !writes.iter().any(is_epoch));
+                    continue;
+                }
                 _ => continue,
             };
             self.open_requests.remove(&request);
