@@ -8,7 +8,7 @@
 //! * `data/`: read, write, stream and back up data.
 //! * `observe/`: report on a running cluster.
 //! * `cluster/`: change or repair a cluster.
-//! * `security/`: manage access rules, certificates, encryption keys, residency and audit logs.
+//! * `security/`: manage access rules, certificates, encryption keys, data residency and audit logs.
 //! * `local/`: configure and run nodes on this machine.
 
 pub(crate) mod cluster;

@@ -7,9 +7,10 @@
 //! * `ask_all` queries every endpoint concurrently and returns each reply or error.
 //! * `nodes::ReachableNodes` also finds the nodes that are listed in the topology but were not given as endpoints.
 //!
-//! A `StoredSession` keeps a session in a file between commands. The file is locked while a command uses it. The
-//! command reserves request numbers in the file in advance, so that a killed command never causes a request ID to be
-//! reused.
+//! A *session* lets a request see the writes that earlier requests made or saw. It also numbers its writes, and nodes
+//! deduplicate retries by the resulting *request ID*. A `StoredSession` keeps a session in a file between commands. The
+//! file is locked while a command uses it. The command reserves request numbers in the file in advance, so that a
+//! killed command never causes a request ID to be reused.
 //!
 //! Reading order:
 //!
@@ -165,7 +166,7 @@ pub(crate) async fn ask_statuses(reach: &ConnectionOptions) -> Vec<EndpointReply
     ask_all(reach, |admin| async move { admin.status().await }).await
 }
 
-/// Derives the cluster's health from the endpoints' status. A lag above `stale` causes a warning.
+/// Derives the cluster's health from the endpoints' status. A replication lag above `stale` causes a warning.
 pub(crate) fn cluster_health(replies: &[EndpointReply<StatusReply>], stale: Duration) -> Health {
     let answer = |(url, reply): &EndpointReply<StatusReply>| -> Answer {
         (
@@ -284,7 +285,8 @@ impl StoredSession {
         head.read_to_end(&mut bytes).map_err(failed)?;
         let session = match is_new {
             true => client.session(),
-            // A lossy conversion is safe: the SDK rejects the result of invalid UTF-8 like any other invalid session.
+            // A lossy conversion is safe. If the file is not valid UTF-8, the converted text is not a valid session, and the SDK
+            // rejects it.
             false => client
                 .resume(&String::from_utf8_lossy(&bytes))
                 .map_err(|error| Failure::Call(error, format!("session {name}")))?,
@@ -312,7 +314,7 @@ impl StoredSession {
         written.map_err(|error| Failure::local(format!("session {}: {error}", self.path)))
     }
 
-    /// Stores the session's exact state.
+    /// Stores the session without reserving any request numbers, for use after a command's last request.
     pub(crate) async fn store(&self) -> Result<(), Failure> {
         let written = self.write(&self.session.export().await);
         written.map_err(|error| {

@@ -110,7 +110,7 @@ where
 
 fn milliseconds(flag: &str, text: &str) -> Result<Duration, String> {
     let value: f64 = value_of(flag, text)?;
-    // A link's maximum delay is one hour.
+    // The limit is one hour, which is the longest delay that the proxy supports (`MAX_DELAY`).
     if !(0.0..=3_600_000.0).contains(&value) {
         return Err(format!(
             "{flag} {text:?}: must be between 0 and 3600000 milliseconds"

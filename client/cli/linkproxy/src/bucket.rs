@@ -1,4 +1,4 @@
-//! The bandwidth limit: one token bucket for each direction of a link.
+//! The bandwidth limit: one token bucket for each direction of a *link* (one simulated network path).
 
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
@@ -76,7 +76,8 @@ mod tests {
         NonZeroU64::new(rate).unwrap()
     }
 
-    /// The bytes delivered until `end` for a sender that always has more to send, and whose timer is late by `late`.
+    /// The bytes delivered until `end` for a sender that always has more to send, and whose timer always fires `late` after its
+    /// deadline.
     fn carried(
         bucket: &Bucket,
         rate: NonZeroU64,
@@ -104,8 +105,8 @@ mod tests {
                 let carried = carried(&Bucket::default(), rate(bytes), start, end, late);
                 let most_under = 2 * piece(rate(bytes)) as u64;
                 assert!(carried <= bytes, "{carried} of {bytes}");
-                // The sender falls behind if the timer's delay exceeds the time to send one piece. A burst compensates only for
-                // short delays.
+                // Skip the lower bound for a late timer at the highest rate. One piece then takes less time to send than the timer is
+                // late, so the sender may fall behind.
                 if late.is_zero() || bytes <= 1_000_000 {
                     assert!(
                         carried + most_under >= bytes,

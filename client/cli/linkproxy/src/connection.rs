@@ -1,4 +1,8 @@
 //! One proxied connection: connects to the target, forwards both directions, and propagates closes and resets.
+//!
+//! A *link* is one proxy, which forwards connections from *clients* to one *target* address. A *cut* is a simulated
+//! outage of one direction. After a half-open cut, a direction is *permanently broken*: it silently discards all data
+//! for the rest of the connection's life.
 
 use std::io;
 use std::net::SocketAddr;
@@ -86,7 +90,7 @@ pub(crate) fn reset(stream: TcpStream) {
     let _ = stream.set_zero_linger();
 }
 
-/// Waits until the link's reset count differs from `resets`, or the link has stopped.
+/// Waits until the link is set to `Cut::Reset` again, or has stopped. `resets` is the number of earlier resets.
 async fn reset_or_end(mut state: watch::Receiver<State>, resets: u64) {
     let _ = state.wait_for(|state| state.resets != resets).await;
 }

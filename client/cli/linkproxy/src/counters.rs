@@ -1,4 +1,4 @@
-//! The traffic statistics of a link.
+//! The traffic statistics of a *link*, which is a proxy that forwards connections from clients to one target address.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,8 +9,9 @@ use crate::settings::Direction;
 pub struct LinkCounters {
     /// Connections accepted from clients.
     pub accepted: u64,
-    /// Accepted connections that never reached the target: the target did not respond, the link was reset, half-open or at its
-    /// connection limit, or the client closed the connection during a black hole.
+    /// Accepted connections that never reached the target. This happens if the target does not respond, if the link is at its
+    /// connection limit, or if the link is set to `Cut::Reset` or `Cut::HalfOpen`. It also happens if the client closes its connection
+    /// while `Cut::Blackhole` holds that connection back.
     pub refused: u64,
     /// Accepted connections that have not ended yet.
     pub open: u64,
@@ -25,8 +26,8 @@ pub struct LinkCounters {
 pub struct DirectionCounters {
     /// Bytes read from the sending end.
     pub bytes_in: u64,
-    /// Bytes written to the receiving end. The difference from `bytes_in` is in flight, is held back, or was lost with its
-    /// connection or in [`Cut::HalfOpen`](crate::Cut::HalfOpen).
+    /// Bytes written to the receiving end. The other bytes that `bytes_in` counts are still queued in the proxy, were lost when their
+    /// connection ended, or were discarded by [`Cut::HalfOpen`](crate::Cut::HalfOpen).
     pub bytes_out: u64,
     /// Connections that have reached the target and are not yet half-closed in this direction.
     pub connections: u64,

@@ -4,8 +4,9 @@
 //! and the direction is open, then writes the chunk. The queue between them is bounded in bytes.
 //!
 //! End-of-stream, resets and simulated losses are items in the same queue. They are therefore delayed like the bytes
-//! before them, and a black hole holds them back too. A direction that is permanently broken ([`Cut::HalfOpen`]) no
-//! longer has a queue: the sender's bytes are read and discarded.
+//! before them, and a *black hole* (`Cut::Blackhole`, a simulated outage that pauses delivery) holds them back too. A
+//! direction that is permanently broken ([`Cut::HalfOpen`]) no longer has a queue: the sender's bytes are read and
+//! discarded.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,7 +47,8 @@ pub(crate) struct Line<'a> {
     pub(crate) timer: &'a Timer,
     pub(crate) cells: &'a DirectionCells,
     pub(crate) bucket: &'a Bucket,
-    /// How many resets and half-open cuts the link had seen when it accepted the connection.
+    /// How often the proxy had been set to `Cut::Reset` and to `Cut::HalfOpen` when it accepted the connection. A later `Cut::HalfOpen`
+    /// is detected by comparing against these counts.
     pub(crate) born: Born,
     /// Makes the jitter of two connections differ.
     pub(crate) seed: u64,
@@ -253,7 +255,7 @@ impl Dice {
         delay + Duration::from_nanos(self.next() % (most + 1))
     }
 
-    /// Whether a read is lost.
+    /// Decides at random whether to simulate the loss of the chunk that was just read.
     fn loses(&mut self, settings: DirectionSettings) -> bool {
         settings.loss > 0 && self.next() % u64::from(LOSS_MAX) < u64::from(settings.loss)
     }
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn overlong_settings_are_clamped() {
+    fn delay_and_jitter_above_the_maximum_are_clamped() {
         let settings = DirectionSettings {
             delay: Duration::MAX,
             jitter: Duration::MAX,
@@ -300,7 +302,7 @@ mod tests {
         assert!(Dice(1).delay(settings) <= MAX_DELAY * 2);
     }
     #[test]
-    fn reads_are_lost_at_the_configured_rate() {
+    fn simulated_losses_occur_at_the_configured_rate() {
         let lost = |loss| {
             let settings = DirectionSettings {
                 loss,

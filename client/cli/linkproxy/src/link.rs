@@ -1,4 +1,5 @@
-//! The link: a listener and its connections.
+//! The *link*: a listener that forwards each connection to one target address, with simulated delays and outages
+//! (*cuts*).
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use crate::settings::{Direction, DirectionSettings, LinkSettings, State};
 use crate::timer::Timer;
 
 /// The maximum number of connections of a link. Further connections are reset as soon as they are accepted, so a client that keeps
-/// redialling into a black hole cannot exhaust the file descriptors.
+/// reconnecting during a `Cut::Blackhole` outage cannot exhaust the file descriptors.
 pub const MAX_CONNECTIONS: usize = 1024;
 
 /// The pause after a failed accept, which usually means that file descriptors have run out.
@@ -129,8 +130,9 @@ async fn accept(listener: TcpListener, context: Arc<Context>) {
 fn admit(client: TcpStream, context: &Arc<Context>, connections: &mut JoinSet<()>) {
     let counters = &context.counters;
     let number = counters.accepted.fetch_add(1, Ordering::Relaxed);
-    // Use one snapshot of the state for both the reset check and the connection's initial counts of resets and half-open cuts. A cut
-    // that follows the check then changes a count, so the connection cannot miss it.
+    // A connection detects later resets and half-open cuts by comparing the link's counts of them with the counts at its start
+    // (`state.born()`). Take those counts from the same snapshot as the reset check below, so that the connection cannot miss a cut
+    // that occurs between the two.
     let state = *context.state.borrow();
     if connections.len() >= MAX_CONNECTIONS || state.settings.is_reset() {
         add(&counters.refused, 1);

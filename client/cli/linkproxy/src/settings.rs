@@ -1,4 +1,7 @@
-//! The settings of a link.
+//! The settings of a *link*, which is a proxy that forwards connections from clients to one target address.
+//!
+//! A *cut* is a simulated outage of one direction, and is *healed* by setting the direction to `Cut::Open` again. A
+//! *read* is the chunk of bytes that one read from the sender's socket returns.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -145,8 +148,8 @@ impl LinkSettings {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct State {
     pub(crate) settings: LinkSettings,
-    /// How many times a direction was set to [`Cut::Reset`]. Counting ensures that even a reset that is lifted immediately reaches
-    /// every connection.
+    /// How many times a direction was set to [`Cut::Reset`]. Connections watch this count instead of the setting, so they notice a
+    /// reset even if the direction is reopened immediately.
     pub(crate) resets: u64,
     /// How many times each direction was set to [`Cut::HalfOpen`].
     breaks: [u64; 2],

@@ -1,9 +1,9 @@
 //! A timer with sub-millisecond precision.
 //!
-//! The runtime's timer counts whole milliseconds, and is more than a millisecond late on average. A strong write
-//! crosses a link four times, so that error would dominate a benchmark over simulated links. This timer uses a thread
-//! that waits on a condition variable, which the kernel wakes within its timer slack (50 us). All links of a process
-//! share the thread, and it stops when the last link does.
+//! The runtime's timer counts whole milliseconds, and is more than a millisecond late on average. A strongly consistent
+//! write can cross a simulated network link four times, so these errors would add up and distort latency benchmarks.
+//! This timer uses a thread that waits on a condition variable, which the kernel wakes within its timer slack (50 us).
+//! All links of a process share the thread, and it stops when the last link does.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;

@@ -81,7 +81,8 @@ mod tests {
         assert_eq!(grouped, visible);
     }
 
-    /// clap does not wrap the literal text of a template.
+    /// The command summaries are literal text in the help template, which clap does not wrap. Each summary must therefore fit on one
+    /// line.
     #[test]
     fn groups_are_listed_in_lines_of_at_most_80_columns() {
         let help = with_grouped_help(Cli::command()).render_help().to_string();

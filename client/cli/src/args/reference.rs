@@ -28,7 +28,7 @@ Many commands accept these options. The section of each command lists the common
 
 /// Renders the whole page. Call `Command::build` on `root` first, so that clap has copied the global options to the subcommands.
 fn page(root: &Command) -> String {
-    // `hansa status` has exactly the options that commands share.
+    // Take the list of common options from `hansa status`, which accepts all of them and has no options of its own.
     let status = root.find_subcommand("status").unwrap();
     let common: Vec<&Arg> = arguments(status).collect();
     let mut text = INTRODUCTION.to_owned();

@@ -11,7 +11,8 @@
 //! 3. `node.rs`: drain a node before maintenance, and resume it afterwards.
 //! 4. `topology/`: show, plan, apply and roll back topology changes.
 //! 5. `repair.rs`: compare the rows of replicas, and fix rows that differ.
-//! 6. `admin.rs`: evict a region, wait for a node's readmission, and cut or heal the links of a demo.
+//! 6. `admin.rs`: stop waiting for an unreachable region, wait until a node that lost its data can vote again, and
+//!    simulate network partitions in `hansa demo`.
 //! 7. `recover.rs`: salvage the data after a majority of regions is permanently lost.
 //! 8. `compact.rs`: return the disk space of deleted data.
 

@@ -1,5 +1,7 @@
 //! `hansa context`: saves connection settings under a name, so that other commands do not need them as flags.
 //!
+//! A *context* is such a saved set of settings. The *current* context is the one that `hansa context use` has selected.
+//!
 //! A command takes its endpoints from the first of these sources that is set: the endpoints on the command line, the
 //! context that the command names, `HANSA_ENDPOINTS`, the current context, and the default ports of `hansa demo`.
 

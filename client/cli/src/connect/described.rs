@@ -1,4 +1,5 @@
-//! Converts the topology that a node reports to the structure of a topology file.
+//! Converts the *topology* (the cluster's regions, nodes and keyspaces) from a node's reply to the `TopologySpec` type,
+//! which also represents a parsed topology file.
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{

@@ -1,5 +1,8 @@
 //! Discovers all nodes of a cluster from a few endpoints, and fails over between them.
 //!
+//! An *endpoint* is a node address that the user has given. The *topology* is the cluster's own list of its regions,
+//! nodes and keyspaces. A keyspace with a *residency* restriction may be stored and read only in certain regions.
+//!
 //! Nodes store different shards if a keyspace is limited to some regions, or if a region has several nodes. A node
 //! rejects a request immediately if it does not store the shard. Trying the nodes in turn therefore costs one round
 //! trip per node, and does not require a shard map.
@@ -93,7 +96,7 @@ impl ReachableNodes {
             regions: topology.regions,
             keyspaces: topology.keyspaces,
         };
-        // Failover tries the nodes in this order, so put the nodes that lag in replication or do not vote last.
+        // Failover tries the nodes in this order, so put the nodes that lag in replication, or do not count toward quorums, last.
         let lacks = |status: &StatusReply| {
             let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
             behind || status.standing() != Standing::Voting
@@ -161,7 +164,7 @@ impl ReachableNodes {
 }
 
 impl ClusterInfo {
-    /// The topology with the numbers that nodes assign to its regions, nodes and keyspaces.
+    /// Builds the table that maps the names of the cluster's regions, nodes and keyspaces to their numeric IDs.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {
             Failure::local(format!(

@@ -14,13 +14,13 @@ use super::numbers::NumberRanges;
 pub(crate) enum Code {
     /// The command succeeded, the row was found, or the condition holds.
     Ok = 0,
-    /// Not found, the condition failed, or not a member.
+    /// The answer is negative: for example, the row was not found, a condition failed, or an element is not in the set.
     No = 1,
     /// The command line, a file or a setting is invalid, or the output failed. Nothing was applied.
     Usage = 2,
     /// The request was rejected, or a signal stopped the command. Nothing was applied.
     Refused = 3,
-    /// The outcome is unknown; it may have been applied.
+    /// The outcome is unknown: the write may or may not have been applied.
     Unknown = 4,
     /// No endpoint could be reached; nothing was sent.
     Unreachable = 5,
@@ -29,11 +29,11 @@ pub(crate) enum Code {
 }
 
 impl Code {
-    /// The WARNING code of a monitoring plugin, used by `check`.
+    /// The exit code for WARNING in the Nagios plugin convention, used by `hansa check`.
     pub(crate) const WARNING: Code = Code::No;
-    /// The CRITICAL code of a monitoring plugin, which `check` uses when client requests fail.
+    /// The exit code for CRITICAL in the Nagios plugin convention, which `hansa check` uses when client requests fail.
     pub(crate) const CRITICAL: Code = Code::Usage;
-    /// The UNKNOWN code of a monitoring plugin, used by `check` and `topology drift`.
+    /// The exit code for UNKNOWN in the Nagios plugin convention, used by `hansa check` and `hansa topology drift`.
     pub(crate) const UNCHECKED: Code = Code::Refused;
 }
 
@@ -72,7 +72,8 @@ pub(crate) const ERASURE: &str = "the erasure";
 /// The error context of `hansa conflicts restore`.
 pub(crate) const CONFLICT: &str = "the restore of the losing value";
 
-/// Separates a keyspace from its type, in the error context of a command that does not apply to that type.
+/// The middle of an error context such as "`carts` of type set". That context is used when a command does not apply to the keyspace's
+/// value type.
 pub(crate) const OF_TYPE: &str = " of type ";
 
 /// The reason why a command failed.
@@ -250,7 +251,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// For example `3 applied, 1 not applied (line 2), 2 unknown (line 4, 5), read up to line 6`.
+/// Formats a summary such as `3 applied, 1 not applied (line 2), 2 unknown (line 4, 5), read up to line 6`.
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} applied", self.applied)?;

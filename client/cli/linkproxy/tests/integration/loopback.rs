@@ -1,4 +1,7 @@
-//! The link over real sockets on loopback, through the public API only.
+//! Tests a `Link` (the proxy between a client and a target) over real sockets on loopback, through the public API only.
+//!
+//! A *cut* is a simulated outage of one direction, and lasts until it is *healed*. A *black hole* cut holds bytes back,
+//! a *half-open* cut silently discards them, and a *reset* cut resets all connections.
 //!
 //! The tests check lower time bounds exactly, but allow generous upper bounds because the machine may be busy. A test waits for
 //! each expected event, and fails if the event does not occur within [`PATIENCE`].
@@ -151,7 +154,8 @@ async fn delays_are_precise() {
         "late by: least {:?}, median {:?}, most {:?}",
         late[0], late[20], late[39]
     );
-    // Check the lower quartile, because other processes may keep the machine busy. For comparison, the runtime's timer is 1.2 ms late.
+    // Require only the fastest quarter of the bytes to be less than 1 ms late, because other processes may keep the machine busy.
+    // Tokio's own timer would fail this check, because it is about 1.2 ms late.
     assert!(late[10] < Duration::from_millis(1), "{late:?}");
 }
 
@@ -407,7 +411,7 @@ async fn lifting_a_limit_releases_all_waiting_connections() {
 async fn only_the_half_open_direction_stays_broken_after_the_heal() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
-    // The bytes that a black hole holds are also lost.
+    // Queue some bytes in a black hole first, to check that the half-open cut also discards bytes that are already queued.
     bench.link.set(Direction::Forward, BLACKHOLE);
     client.write_all(b"held").await.unwrap();
     bench.until(|now| now.forward.bytes_in == 4).await;
@@ -498,7 +502,7 @@ async fn a_reset_ends_half_open_connections_too() {
 }
 
 #[tokio::test]
-async fn a_lost_read_resets_its_connection() {
+async fn a_simulated_loss_resets_the_connection() {
     let bench = Bench::start(LinkSettings::default()).await;
     let (mut client, mut target) = bench.pair().await;
     let lossy = DirectionSettings {

@@ -146,7 +146,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Polls a node until it is in the `voting` state or the `--wait` time runs out, and prints its state.
+/// Polls a node until it counts toward quorums again (the `voting` state) or the `--wait` time runs out, and prints its state.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
     let ask = || async {
         let answers = ask_statuses(&args.reach).await.into_iter();
@@ -196,7 +196,7 @@ async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
     code_after_printing(printed, code)
 }
 
-/// Sends the eviction to the first responding endpoint outside the evicted region.
+/// Runs `evict-region`, by sending the request to the first responding endpoint outside the region to evict.
 async fn evict(output: Output, args: EvictArgs) -> Result<Code, Failure> {
     let EvictArgs { name, reach } = args;
     let ask = |admin: Admin| async move { admin.status().await.map(|status| (admin, status)) };

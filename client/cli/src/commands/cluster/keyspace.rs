@@ -1,6 +1,7 @@
 //! `hansa keyspace`: creates, drops and lists keyspaces, and lists the most requested keys.
 //!
-//! `create` and `drop` change the topology, and are implemented in `topology/keyspaces.rs`.
+//! `create` and `drop` change the *topology* (the cluster's list of regions, nodes and keyspaces), and are implemented
+//! in `topology/keyspaces.rs`.
 
 use clap::Subcommand;
 use hansa_client::Admin;
@@ -74,7 +75,8 @@ pub(crate) async fn run(
 
 async fn list(reach: &ConnectionOptions, output: Output) -> Result<Code, Failure> {
     let answers = ask_all(reach, |admin| async move { admin.topology().await }).await;
-    // Use the reply with the newest default levels.
+    // `hansa tune apply` can change a keyspace's default consistency level, and nodes learn of the change at different times. Use the
+    // reply that has the newest version of these defaults.
     let newest = answered(answers)?;
     let newest = newest
         .into_iter()

@@ -84,7 +84,8 @@ async fn drain(admin: &Admin, wait: Duration) -> Result<u64, Failure> {
     Ok(ask_until(wait, done, || admin.drain(false)).await?)
 }
 
-/// Connects to the node with this name, through one of the endpoints or else through its address in the topology.
+/// Connects to the node with this name. If it is not one of the user's endpoints, uses the address that the cluster's topology lists
+/// for it.
 async fn find(reach: &ConnectionOptions, name: &str) -> Result<Admin, Failure> {
     let ask = |admin: Admin| async move {
         let node = admin.status().await?.node;

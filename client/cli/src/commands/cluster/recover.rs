@@ -4,7 +4,8 @@
 //! Instead, the command saves the survivors' data as a backup for a cluster with a new ID. If a lost region returns
 //! after all, the new cluster rejects it.
 //!
-//! The backup also includes strong writes that the survivors have accepted but do not know to be chosen. Some of these
+//! *Strong* (linearizable) writes are decided by consensus, and a write is *chosen* once a quorum has accepted it. The
+//! backup also includes strong writes that the survivors have accepted but do not know to be chosen. Some of these
 //! writes may have been acknowledged, and may exist nowhere else. See `docs/operate/recovery.md`.
 
 use std::fs;
@@ -84,8 +85,8 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     };
     let next = next_topology(&cluster, args.next)?;
     let mut keyspaces = wanted(&cluster, &[], &args.saving.without)?;
-    // Skip lost keyspaces that are restricted to certain regions or encrypted with the keys of data subjects. Restoring them would
-    // require the lost regions or keys.
+    // Skip lost keyspaces that are restricted to certain regions or encrypted with a separate key for each *data subject* (such as one
+    // customer). Restoring them would require the lost regions or keys.
     keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
     // Standard output is reserved for the result.
     let _ = io::stderr().write_all(loss.text().as_bytes());
@@ -330,8 +331,8 @@ fn next_topology(cluster: &ClusterInfo, name: Option<String>) -> Result<Topology
     }
 }
 
-/// Adapts a keyspace to the surviving regions. If `keyspace` is a part of another keyspace, `whole` is that parent. Otherwise
-/// `whole` is `keyspace` itself.
+/// Adapts a keyspace to the surviving regions. If `keyspace` is a *part*, which stores one key prefix of a parent keyspace, `whole` is
+/// that parent. Otherwise `whole` is `keyspace` itself.
 fn next_keyspace(
     keyspace: &KeyspaceInfo,
     whole: &KeyspaceInfo,
@@ -340,7 +341,7 @@ fn next_keyspace(
     let held = |region: &&RegionInfo| keyspace.regions.contains(&region.name);
     let mut regions: Vec<&RegionInfo> = left.iter().filter(held).collect();
     if regions.is_empty() {
-        // The keyspace's rows are lost, but it stays available for new writes.
+        // All regions that stored this keyspace are lost. Place it in all surviving regions, so that it can accept new writes.
         regions = left.iter().collect();
     }
     let smallest = regions
@@ -370,8 +371,8 @@ fn next_name(id: &str) -> String {
 fn write_topology(directory: &Path, old: &ClusterInfo, next: &TopologySpec) -> Result<(), Failure> {
     let path = directory.join(TOPOLOGY);
     let failed = |what: String| Failure::local(format!("{}: {what}", path.display()));
-    // Keep the old cluster's residency and encryption settings. Clear each keyspace's list of read-only regions, because every
-    // surviving region must vote.
+    // Keep the old cluster's residency and encryption settings. Clear each keyspace's list of read-only regions, which do not count
+    // toward its quorums, because every surviving region must count in the new cluster.
     let (mut file, next) = (next.clone(), &next.topology);
     file.protections.clone_from(&old.described.protections);
     for keyspace in &next.keyspaces {

@@ -29,7 +29,7 @@ Example:
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Region {
     nodes: usize,
-    /// The number of nodes that vote and reach a majority of regions.
+    /// The number of nodes that count toward quorums and can reach a majority of regions.
     up: usize,
     /// The consistency levels that at least one of the region's nodes serves. Empty if none of its nodes was queried.
     levels: Vec<String>,

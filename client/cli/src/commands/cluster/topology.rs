@@ -4,9 +4,13 @@
 //! *target* topology is a file, or else the current topology, with single values overridden on the command line. If a
 //! change places shards on other nodes, the cluster copies them in stages while it serves requests (*rebalancing*).
 //!
-//! The cluster validates and commits a change. A plan sends the change as a dry run, so that it is validated exactly as
-//! `apply` would validate it. See `docs/operate/topology.md` for usage and `docs/internals/membership.md` for the
-//! protocol.
+//! A new cluster runs from a topology file on each node. From the first `hansa topology apply` on, the cluster stores
+//! the topology itself, in its replicated *configuration*. A *joining* node has started and is waiting to be added to
+//! the topology.
+//!
+//! The cluster validates and commits a change. `hansa topology plan` sends the change as a dry run, so that it is
+//! validated exactly as `apply` would validate it. See `docs/operate/topology.md` for usage and
+//! `docs/internals/membership.md` for the protocol.
 //!
 //! Reading order:
 //!
@@ -140,7 +144,8 @@ impl TargetTopology<'_> {
         }
     }
 
-    /// Builds the complete target topology from the current topology and the running and joining nodes that one node has reported.
+    /// Builds the complete target topology, based on one node's report (`its`) of the current topology and of the running and joining
+    /// nodes.
     fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
         let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
@@ -168,8 +173,9 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
             };
-            // Use the reported topology only if it matches the digest in the same reply. Nodes of version 0.1.0 reorder a keyspace's
-            // regions in their reply, so they would reject a topology file that is built from that reply.
+            // Use the reported topology only if its hash equals the hash (`digest`) that the node computed for the topology it runs.
+            // The two can differ for a node of version 0.1.0, which reorders a keyspace's regions in its reply. That node would reject
+            // a topology file built from the reply.
             let names = its.described.names();
             if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);
@@ -192,8 +198,8 @@ impl RunningTopology {
         newest.ok_or_else(|| Failure::Node(self.gaps("").trim_end().to_owned()))
     }
 
-    /// Finds a node whose topology file differs from the newest topology by more than a rolling restart can change. Returns `None` once
-    /// the cluster stores the topology itself.
+    /// Finds a node whose topology file differs so much from the newest topology that nodes with the two topologies reject each other.
+    /// Returns `None` once the cluster stores the topology itself.
     fn incompatible_node(&self) -> Result<Option<&String>, Failure> {
         let (_, newest) = self.newest()?;
         for (other, theirs) in self.by_node.iter().filter(|_| newest.version == 0) {
@@ -232,7 +238,7 @@ fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
     Ok((json, file, Code::Ok))
 }
 
-/// The changes, the procedure that they require, and a description of both.
+/// The changes, the procedure that they require (such as a rolling restart), and the advice to print for the operator.
 type Plan = (Vec<Change>, Procedure, String);
 
 async fn plan(
@@ -275,7 +281,8 @@ async fn plan(
     Ok((json, text, Code::Ok))
 }
 
-/// Turns the cluster's answer to a dry run into advice. Returns `Err` if the cluster rejects the change itself.
+/// Turns the cluster's answer to a dry run into advice. Returns `Err` if the change is invalid or not allowed. Returns `Ok` if it is
+/// valid, or if the dry run failed for another reason, such as a missing permission.
 fn verdict(epoch: u64, rejection: Option<&Error>) -> Result<String, String> {
     let run = format!("run `hansa topology apply --if-epoch {epoch}` with the same arguments.");
     let Some(error) = rejection else {

@@ -10,8 +10,9 @@
 //! * The directory is locked during `create`, so two commands never write to it at once.
 //! * `restore` checks the files before it sends any row, because a partial restore would look like a complete one.
 //! * `restore` merges pages into the cluster, so sending a page twice is harmless.
-//! * A backup never contains the encryption keys of data subjects. Erasing a subject's key therefore also makes the
-//!   subject's values unreadable in every backup.
+//! * A backup never contains the encryption keys of *data subjects*, which are partition keys whose values are
+//!   encrypted with a key of their own. Erasing a subject's key therefore also makes the subject's values unreadable in
+//!   every backup.
 //!
 //! # Reading order
 //!

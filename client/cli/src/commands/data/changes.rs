@@ -179,8 +179,8 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
     while let Some(page) = stream.next().await {
         let page = match page {
             Ok(page) => page,
-            // Continue after a temporary error, but only once a page has arrived. An error before the first page may mean that the user
-            // has named the wrong cluster.
+            // Continue after a temporary error, but only once a batch of changes (a *page*) has arrived. An error before the first page
+            // may mean that the user has named the wrong cluster.
             Err(error) if told.is_some() && Changes::goes_on_after(&error) => {
                 if std::mem::replace(&mut trouble, error.reason().to_owned()) != trouble {
                     output.failure(&error.into());
@@ -368,7 +368,8 @@ fn object(change: &Change) -> Json {
     object.into()
 }
 
-/// The JSON line that follows each batch (*page*) of changes, with the cursor and the state of the stream.
+/// The JSON line that follows each batch (*page*) of changes. It has the *cursor*, which is the position from which the stream can be
+/// resumed, and the state of the stream.
 fn end_of(page: &ChangePage) -> Json {
     let lost = page.lost.iter().map(
         |it| json!({"region": it.region, "from_ms": it.from.map(unix_ms), "to_ms": unix_ms(it.to)}),

@@ -1,6 +1,7 @@
 //! `hansa conflicts list|show|restore`: inspects and restores register values that were overwritten by concurrent
 //! writes.
 //!
+//! In a *conflict*, two concurrent writes set the same register, and the *winning* write overwrites the *losing* one.
 //! Each node logs the conflicts that it has observed, so the commands query all nodes and remove duplicates.
 
 use std::collections::BTreeMap;
@@ -435,7 +436,8 @@ mod tests {
         }
     }
 
-    /// The IDs listed from a node that has three pages of conflicts.
+    /// Runs `pages` with the filter `key` against a fake node that returns three pages of conflicts, and returns the IDs that were
+    /// collected.
     async fn listed(key: Option<&[u8]>) -> Vec<u64> {
         let fetch = |request: ConflictsRequest| {
             let (conflicts, next) = match request.after {

@@ -1,4 +1,7 @@
 //! `hansa consumer`: creates, lists, rewinds and deletes named consumers, and redelivers their dead letters.
+//!
+//! A *consumer* is a reader of a change stream whose position the cluster stores. A *dead letter* is a change that was
+//! set aside after its last failed delivery attempt.
 
 use clap::{Args, Subcommand};
 use hansa_client::admin::{ConsumerSlice, ConsumerStatus};

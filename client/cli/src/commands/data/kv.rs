@@ -50,9 +50,10 @@ pub(crate) struct KvContext<'a> {
     pub(crate) encoding: Encoding,
     pub(crate) client: Client,
     pub(crate) stored: Option<StoredSession>,
-    /// The earlier write that this command retries, from `--request-id`.
+    /// The value of `--request-id`: the ID of an earlier write whose outcome is unknown, and which this command retries.
     repeats: Option<Unfinished>,
-    /// The trace context for the calls. It comes from the environment, so that a traced script can pass it on.
+    /// The W3C trace context for the calls. It comes from the environment variable `TRACEPARENT`, so that a traced script can pass it
+    /// on.
     trace: Option<String>,
 }
 
@@ -114,7 +115,8 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
     }
 }
 
-/// A hint that a session without a file ends with its command. It is omitted from JSON output.
+/// Returns a note for a user who passes `--level session` without `--session FILE`, because such a session ends when the command exits.
+/// Returns `None` in all other cases, and for JSON output.
 fn session_hint(options: &KvOptions, output: Output) -> Option<&'static str> {
     let ends = options.level == Some(RequestedLevel::One(Consistency::Session))
         && options.session.is_none();

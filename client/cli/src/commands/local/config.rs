@@ -61,7 +61,8 @@ Example:
     },
 }
 
-/// Merges the settings: flags override the environment, then the file, then the defaults. A node that joins by URL gets an empty topology.
+/// Merges the settings: flags override the environment, then the file, then the defaults. With `--join URL`, the returned settings have
+/// an empty *topology* (the list of regions, nodes and keyspaces), because the node fetches its topology from the cluster later.
 pub(crate) fn load(sources: [Partial; 3]) -> Result<Settings, Failure> {
     let [flags, environment, file] = sources.clone();
     let joining = Settings::load_joining(flags, environment, file).map_err(wrong)?;
@@ -110,8 +111,9 @@ pub(crate) fn check_certs(settings: &Settings) -> Result<(), Failure> {
     verified.map_err(wrong)
 }
 
-/// Checks that the key provider responds. Also checks that the encryption keys of data subjects would survive the loss of a disk,
-/// because backups do not contain those keys.
+/// Checks that the *key provider* (the file or command that wraps the node's data encryption keys) works. Also checks that each
+/// keyspace of type `keys` has enough replicas to survive the loss of a disk. Such a keyspace stores the encryption keys of other
+/// keyspaces' values, and is never backed up.
 fn check_keys(settings: &Settings) -> Result<(), Failure> {
     let keys = settings
         .topology
@@ -312,7 +314,7 @@ fn check_data(settings: &Settings) -> Result<(), Failure> {
     fits.map_err(|error| wrong(error.to_string()))
 }
 
-/// A setting's name, value and origin.
+/// A setting's name, its value, and the source of that value: a flag, the environment, the file or the default.
 type SettingWithOrigin = (&'static str, String, Origin);
 
 fn show(output: Output, sources: [Partial; 3]) -> Result<(), Failure> {

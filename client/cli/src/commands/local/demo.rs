@@ -147,7 +147,7 @@ pub(crate) struct DemoArgs {
     pub(crate) bench_strong: bool,
 }
 
-/// Printed once at startup. Empty in an optimized build.
+/// A note, printed once at startup, that an unoptimized build has higher latencies. Empty in an optimized build.
 const BUILD_NOTE: &str = if cfg!(debug_assertions) {
     "Note: this is an unoptimized build, so latencies are higher than those of an optimized build.\n\
      To run an optimized build, use `cargo run --release -- demo`.\n\n"
@@ -200,7 +200,8 @@ fn interrupted(args: &DemoArgs) -> Code {
 async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
     let code = |good| if good { Code::Ok } else { Code::No };
     if args.smoke || args.bench_strong {
-        // Standard output is reserved for the results. The live view prints the note itself.
+        // Print the note to standard error, because these two modes reserve standard output for their results. The default mode prints
+        // the note itself, in `live.rs`.
         eprint!("{BUILD_NOTE}");
     }
     if args.bench_strong {

@@ -1,5 +1,8 @@
 //! `hansa serve --join URL`: starts a node without a topology file. The node fetches the topology from a running node,
 //! and announces periodically that it is waiting to join until the cluster adds it.
+//!
+//! The *topology* lists the cluster's regions, nodes and keyspaces. An operator adds the waiting node to it with
+//! `hansa topology apply`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,7 +19,7 @@ use crate::connect::described::described;
 use crate::connect::url_of;
 use crate::terminal::exit::Failure;
 
-/// The tracing target. Log filters name it, so it does not follow the module path.
+/// The tracing target. It is a fixed name instead of the module path, because users' log filters refer to it.
 const LOG_TARGET: &str = "hansa::join";
 
 /// How often this node announces itself. The cluster lists a joining node for five intervals after its last announcement, so one lost
@@ -198,8 +201,9 @@ impl Joiner {
         nodes.find(|(_, it)| it.name == self.node.name)
     }
 
-    /// Announces this node to all other nodes periodically, until it has received the cluster's configuration. All nodes must know
-    /// of this node, because an operator may send the topology change to any of them.
+    /// Announces this node to all other nodes periodically, until this node has become a member, which it detects by a copy of the
+    /// cluster's configuration in its data directory. All nodes must know of this node, because an operator may send the topology
+    /// change to any of them.
     pub(crate) async fn keep_announcing(self, settings: Settings) {
         let others = settings
             .topology

@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn alerts_and_dashboard_query_only_existing_metrics() {
-        // Take the metric names of `hansa-sink` from its manual page. A test in that crate checks that the page lists them.
+        // Some queries use metrics of `hansa-sink`, the separate program that delivers changes to other systems. Take their names from
+        // its page in the manual. A test in that crate checks that the page lists its metrics.
         let sinks = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/build/sinks.md");
         let of_sinks = metrics_in(&std::fs::read_to_string(sinks).unwrap());
         for text in [alerts(), dashboard()] {

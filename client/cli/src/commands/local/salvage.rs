@@ -1,4 +1,5 @@
-//! `hansa salvage`: saves the readable rows of a stopped node as a backup, and lists the keys that are lost.
+//! `hansa salvage`: saves the readable rows of a stopped node as a backup, and lists the key ranges that may have lost
+//! rows. It is meant for a node whose store is damaged.
 
 use std::collections::BTreeMap;
 use std::fs;

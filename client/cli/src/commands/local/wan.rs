@@ -1,4 +1,6 @@
 //! `hansa wan`: a TCP proxy that adds latency between nearby nodes, to simulate distant regions in tests.
+//!
+//! A *link* listens on one address, and forwards each connection to one *target* with a delay.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -133,7 +135,7 @@ mod tests {
     async fn link_delays_a_request_and_its_reply_by_the_round_trip_time() {
         let far = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = far.local_addr().unwrap().to_string();
-        // Use a port below the ephemeral range.
+        // Use a port below the ephemeral range, so that the kernel does not assign it to another socket before the link binds it.
         let free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
         let port = (31_000..32_000).find(free).unwrap();
         let listen = SocketAddr::from(([127, 0, 0, 1], port));

@@ -1,4 +1,4 @@
-//! `hansa check`: one verdict for a monitoring system.
+//! `hansa check`: reports the cluster's health as OK, warning or critical, in a format for a monitoring system.
 
 use std::time::Duration;
 
@@ -186,8 +186,8 @@ mod tests {
 
     use super::*;
 
-    /// The health of three regions as node `a` reports it. `reaches_d` says whether `a` reaches node `d`. The third node, which is
-    /// named `b | c`, is always unreachable.
+    /// The health of a cluster of three single-node regions, as node `a` reports it. `reaches_d` says whether `a` reaches node `d`. The
+    /// third node is always unreachable. Its name, `b | c`, contains the separator that the Nagios output must replace.
     fn health(reaches_d: bool) -> Health {
         let peer = |name: &str, reachable| PeerStatus {
             node: name.to_owned(),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn check_warns_at_the_same_lag_as_the_console() {
+    fn default_lag_threshold_matches_the_web_console() {
         let command = CheckArgs::augment_args(clap::Command::new("check"));
         let stale = command.get_arguments().find(|it| it.get_id() == "stale");
         let default = stale.unwrap().get_default_values()[0].to_str().unwrap();

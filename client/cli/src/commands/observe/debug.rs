@@ -135,8 +135,8 @@ mod tests {
 
     use super::*;
 
-    /// Other tests validate the output against `schema.json` on a demo cluster, which has no rebalancing, dropped keyspaces or joining
-    /// nodes. This test covers those fields.
+    /// Checks the fields for rebalancing, dropped keyspaces and joining nodes against `schema.json`. The other schema tests run on a
+    /// demo cluster, where these fields are empty.
     #[test]
     fn rebalancing_and_dropped_keyspaces_match_the_schema() {
         let topology = TopologyReply {

@@ -1,4 +1,5 @@
-//! `hansa latency`: shows the measured round-trip times between regions, and the resulting latency of a strong read.
+//! `hansa latency`: shows the measured round-trip times between regions, and the resulting latency of a *strong*
+//! (linearizable) read, which needs a reply from a majority of regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,7 +74,8 @@ impl RoundTripMatrix {
         }
     }
 
-    /// The round-trip time as measured by either region. `None` if it is unknown or one of the regions is lost.
+    /// The round-trip time as measured by either region. `None` if it is unknown, or if `lose` has marked one of the regions as
+    /// unreachable.
     pub(crate) fn between(&self, from: &str, to: &str) -> Option<Duration> {
         if self.lost.contains(from) || self.lost.contains(to) {
             return None;
@@ -98,15 +100,15 @@ impl RoundTripMatrix {
         self.regions.push(region.to_owned());
     }
 
-    /// The nearest of these regions, and the round-trip time to it.
+    /// The region in `of` that is nearest to `from`, and the round-trip time to it.
     pub(crate) fn nearest(&self, from: &str, of: &[String]) -> Option<(&str, Duration)> {
         let of = self.regions.iter().filter(|it| of.contains(it));
         let ways = of.filter_map(|to| Some((to.as_str(), self.between(from, to)?)));
         ways.min_by_key(|(_, time)| *time)
     }
 
-    /// The round-trip time to the nearest majority of these regions, which is the latency of an uncontended strong read. A request
-    /// from any other region first travels to the nearest of these regions.
+    /// The latency of an uncontended strong read from region `from`, for data that the regions in `of` store. It is the round-trip time
+    /// to the nearest majority of `of`. If `from` is not in `of`, the request first travels to the nearest region that is.
     pub(crate) fn strong_read(&self, from: &str, of: &[String]) -> Option<Duration> {
         let (at, there) = self.nearest(from, of)?;
         let mut times: Vec<Duration> = of.iter().filter_map(|to| self.between(at, to)).collect();

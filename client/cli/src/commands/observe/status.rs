@@ -111,7 +111,7 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
     }
 }
 
-/// Returns the names of the keyspaces that a node could not recover.
+/// Returns the names of the keyspaces whose data the node has lost and cannot restore from another replica.
 fn lost_keyspaces(reply: &StatusReply) -> Vec<&str> {
     let lost = reply.lost_keyspaces.iter();
     lost.map(|it| it.keyspace.as_str()).collect()
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_voters_are_shown_as_voting() {
+    fn joining_and_leaving_nodes_are_shown_as_voting_only_in_the_joint_rebalancing_stage() {
         let peer = PeerStatus {
             node: "b".to_owned(),
             votes: true,

@@ -90,7 +90,7 @@ async fn look(args: &TopArgs) -> Result<BTreeMap<String, NodeSnapshot>, Failure>
     Ok(seen.collect())
 }
 
-/// A line for each region and level with requests.
+/// Computes the activity between two polls, for each region and level that had requests.
 fn lines(
     before: &BTreeMap<String, NodeSnapshot>,
     now: &BTreeMap<String, NodeSnapshot>,

@@ -55,7 +55,7 @@ struct ClusterMeasurements {
     regions: BTreeMap<String, Samples>,
     /// The regions for which latencies are estimated.
     priced: BTreeSet<String>,
-    /// The staleness of each region relative to each other region.
+    /// `late[a][b]` is the replication lag of region `a` behind region `b`.
     late: BTreeMap<String, BTreeMap<String, Duration>>,
     /// The default level to assume, from `--what-if level=LEVEL`.
     level: Option<String>,
@@ -127,7 +127,7 @@ impl ClusterMeasurements {
         self.regions.insert(region.clone(), known.and(samples));
         borders::add_staleness(self.late.entry(region.clone()).or_default(), status);
         self.priced.insert(region);
-        // Keep the topology with the newest default levels, because some nodes may not have received those levels yet.
+        // Keep the reply with the newest version of the default levels, because some nodes may not have received a recent change yet.
         if topology.default_levels_version >= self.topology.default_levels_version {
             self.topology = topology;
         }
@@ -184,7 +184,8 @@ impl ClusterMeasurements {
         let price = |region: &String| {
             let took = |label| self.regions.get(region)?.quantile(0.5, name, &[label]);
             let (eventual, session) = (took(("level", "eventual")), took(("level", "session")));
-            // Both levels do the same local work. Load inflates latencies, so the lower of the two is the better estimate.
+            // Estimate the latency of a request that stays within its region. Eventual and session requests do the same local work, and
+            // load only adds to their measured latencies, so the lower of the two is the better estimate.
             let local = eventual.into_iter().chain(session).min().unwrap_or(LOCAL);
             // A region that does not hold the keyspace forwards requests to the nearest region that does.
             let away = self.matrix.nearest(region, &keyspace.regions);
@@ -213,7 +214,8 @@ impl ClusterMeasurements {
             each.flat_map(|it| commands.iter().map(move |command| of(it, command)))
                 .sum()
         };
-        // Every replica counts the same conflicts, so use one region's sum and divide it by the number of replicas.
+        // Every replica counts the same write conflicts. To count each conflict once, take the highest sum of any one region, and
+        // divide it by the number of replicas per region.
         let lost = |it: &Samples| it.count("hansa_conflicts_total", &[("keyspace", name)]);
         let lost = self.regions.values().map(lost).fold(0.0, f64::max);
         KeyspaceUsage {

@@ -151,8 +151,8 @@ impl ClusterRules {
         next.map_err(|error| Failure::local(error.to_string()))
     }
 
-    /// Reads the rules from every node before a change, so that `spread` knows which nodes allowed this user to read them. If there are
-    /// no rules yet, each node must also confirm that with a majority of regions.
+    /// Reads the rules from every node before a change, so that `spread` knows which nodes allowed this user to read them. If the
+    /// cluster has no rules yet (version 0), each node reads from a majority of regions instead of answering from its own copy.
     async fn before(&self) -> RepliesByNode<()> {
         self.ask_all(self.rules.version == 0).await
     }
@@ -166,7 +166,8 @@ impl ClusterRules {
     async fn spread(&self, before: &RepliesByNode<()>) -> PendingNodes {
         let mut answers = self.ask_all(true).await;
         for (node, answer) in &mut answers {
-            // A node that allowed this request before and now denies it must have the new rules, which remove this user's permission.
+            // The change may have removed this user's own permission to read the rules. If a node allowed the read before the change
+            // and denies it now, it must have the new rules, so count the denial as a confirmation.
             let is_denied = answer
                 .as_ref()
                 .is_err_and(|it| it.kind() == ErrorKind::Denied);

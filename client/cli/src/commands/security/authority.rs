@@ -12,7 +12,7 @@
 //!
 //! 1. `made.rs`: the names and validity period of a new certificate.
 //! 2. `folder.rs`: reads and writes the files.
-//! 3. This file: creates the certificates that are missing for a topology.
+//! 3. This file: creates any missing certificates for the nodes in a topology file, and for the user `root`.
 
 mod folder;
 mod made;

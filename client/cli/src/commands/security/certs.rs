@@ -63,7 +63,7 @@ directory, in DIR.ca.key. Do not copy it to any node.")]
     },
 }
 
-/// Validates a user name by the rules for node names, because it is also used as a file name.
+/// Validates a user name. It must follow the same rules as a node name, because it becomes the name of the user's certificate file.
 fn user_name(text: &str) -> Result<String, String> {
     match is_name(text) {
         true => Ok(text.to_owned()),

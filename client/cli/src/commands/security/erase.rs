@@ -1,8 +1,9 @@
 //! `hansa erase`: makes the values of one data subject permanently unreadable, and prints a receipt.
 //!
-//! The command runs the steps that `security.proto` defines. It destroys the subject's encryption key, has the nodes of
-//! the key's home regions confirm this, waits until cached copies of the key have expired, and deletes the subject's
-//! rows.
+//! A *data subject* is a partition key whose values are encrypted with a key of their own. The *home regions* are the
+//! regions that store this encryption key. The command runs the steps that `security.proto` defines. It destroys the
+//! subject's encryption key, has the nodes of the home regions confirm this, waits until cached copies of the key have
+//! expired, and deletes the subject's rows.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,5 +1,6 @@
 //! `hansa residency`: summarizes the nodes' signed statements about keyspaces that are restricted to certain regions.
-//! It can also check a saved report without contacting the cluster.
+//! In its *statement*, a node declares how much of that data it stores, or has sent, outside the allowed regions. The
+//! command can also check a saved report without contacting the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -54,7 +55,7 @@ Example:
 #[derive(Serialize, Deserialize)]
 struct Signed {
     statement: String,
-    /// Base64-encoded, like the signature.
+    /// The certificates that verify the node's signature. They and `signature` are Base64-encoded.
     certificates: Vec<String>,
     signature: String,
 }

@@ -1,5 +1,9 @@
 //! `hansa topology apply` and `back`: send a change or a rollback to one node, and wait for the other nodes to adopt
 //! it.
+//!
+//! The *topology* lists a cluster's regions, nodes and keyspaces, and its *epoch* is its version number. The *target*
+//! topology is the one that the user requests. *Rebalancing* moves shards between nodes after a change. A *joining*
+//! node has started and is waiting to be added to the topology.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -124,7 +128,8 @@ async fn ask(
 ) -> Result<ApplyTopologyReply, Failure> {
     let mut first = None;
     for node in nodes {
-        // A node tries to apply the change for up to `APPLY_WITHIN`. With a shorter timeout, the outcome would be unknown.
+        // A node tries to apply the change for up to `APPLY_WITHIN`. Wait at least that long, because a request that timed out earlier
+        // would have an unknown outcome.
         let node = node.waiting_at_least(APPLY_WITHIN + ROUND_TRIP_ALLOWANCE);
         match node.apply_topology(request.clone()).await {
             Err(error)
@@ -225,8 +230,8 @@ fn overruled(
     (!lacks.is_empty()).then(|| (node.clone(), why))
 }
 
-/// Waits at most `time` until all nodes except the absent ones have adopted the change and rebalancing has finished. Returns early
-/// if the change is rolled back or superseded.
+/// Waits at most `time` until all nodes have adopted the change and rebalancing has finished. Ignores the unreachable nodes that the
+/// rebalancing has stopped waiting for. Returns early if the change is rolled back or superseded.
 async fn wait(
     reach: &ConnectionOptions,
     wanted: &TargetTopology<'_>,

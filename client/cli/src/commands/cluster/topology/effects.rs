@@ -89,7 +89,8 @@ pub(super) fn size(bytes: f64) -> String {
     }
 }
 
-/// A line for the keyspaces that have too few shards to spread evenly over the nodes of some region.
+/// Returns a warning that lists the keyspaces with too few shards to spread evenly over the nodes of some region, or `None` if there
+/// are no such keyspaces.
 pub(super) fn of_shards(next: &TopologySpec) -> Option<String> {
     let is_uneven = |keyspace: &&KeyspaceSettings| {
         let mut parts = keyspace
@@ -110,7 +111,8 @@ pub(super) fn of_shards(next: &TopologySpec) -> Option<String> {
     })
 }
 
-/// Lines about each region with zones: its zones, and warnings if they are too few or of unequal size.
+/// Returns lines that list the availability zones of each region that has any. Adds warnings if a region has fewer zones than a
+/// keyspace has replicas, or if its zones differ in size.
 pub(super) fn of_zones(next: &TopologySpec) -> Vec<String> {
     let mut lines = Vec::new();
     for region in &next.topology.regions {
@@ -159,7 +161,8 @@ pub(super) fn of_zones(next: &TopologySpec) -> Vec<String> {
     lines
 }
 
-/// Lines about the keyspaces whose strong operations tolerate fewer region outages in `next`.
+/// Returns warnings about the keyspaces whose *strong* (quorum-based) operations tolerate fewer region outages in `next` than in
+/// `running`.
 pub(super) fn of_votes(running: &TopologySpec, next: &TopologySpec) -> Vec<String> {
     let voting = |topology: &TopologySpec, keyspace: &KeyspaceSettings| {
         let read_only = topology.protections.get(&keyspace.name);

@@ -1,7 +1,8 @@
 //! `hansa keyspace create` and `drop`: short forms of `hansa topology apply`.
 //!
-//! Each command looks at the current topology, and applies its change only to that epoch. It therefore never modifies a
-//! keyspace that someone else has created in the meantime.
+//! Each command reads the current *topology* (the cluster's regions, nodes and keyspaces), and applies its change only
+//! if the topology still has the same *epoch* (version number). It therefore never modifies a keyspace that someone
+//! else has created in the meantime.
 
 use std::time::Duration;
 
@@ -110,7 +111,7 @@ impl NodeTopology {
         keyspaces.any(|it| it.name == name)
     }
 
-    /// Whether a keyspace of this name has been dropped but not purged.
+    /// Whether a keyspace of this name has been dropped, but its data is still kept.
     fn has_dropped(&self, name: &str) -> bool {
         self.dropped.iter().any(|it| it.name == name)
     }

@@ -1,4 +1,6 @@
 //! `hansa topology status`: shows the stage of a rebalancing and the nodes that it is waiting for.
+//!
+//! *Rebalancing* moves shards between nodes after a topology change. It has three stages, which `stage` describes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -93,7 +95,7 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
     format!("stage {number} of 3, {}: {what}", moving.stage)
 }
 
-/// Explains why a node has not finished the stage, based on its reply.
+/// Explains why a node has not finished the current stage, based on the progress that the node itself reports.
 fn why(running: &RunningTopology, node: &str) -> String {
     match running.by_node.get(node).map(|its| its.moving.as_ref()) {
         Some(Some(its)) if its.shards_left > 0 => {

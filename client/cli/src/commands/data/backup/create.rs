@@ -1,4 +1,7 @@
 //! `hansa backup create`: saves each shard to its own file, then writes the manifest.
+//!
+//! The *plan* file lists what is being backed up, and is written first. The *manifest* lists the finished shard files,
+//! and marks the backup as complete. Nodes send a shard in *pages*, which are batches of rows.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -93,7 +96,8 @@ pub(crate) async fn save_all(
     Ok((manifest, work.kept.load(Ordering::Relaxed)))
 }
 
-/// The keyspaces to back up, in the cluster's order. [`is_selected`] defines the meaning of `names` and `without`.
+/// The keyspaces to back up, in the cluster's order. These are the keyspaces in `names`, or all keyspaces if `names` is empty, except
+/// those in `without`. See [`is_selected`] for details.
 pub(crate) fn wanted(
     cluster: &ClusterInfo,
     names: &[String],
@@ -121,8 +125,9 @@ pub(crate) fn wanted(
 }
 
 /// Converts a keyspace to its entry in the backup plan. Fails if the keyspace is restricted to certain regions and none of the user's
-/// endpoints is in those regions, because the backup would take its data elsewhere. The nodes cannot enforce this: the command
-/// discovers and contacts them directly, and they treat a user without a region as local.
+/// endpoints is in those regions, because the backup would take its data elsewhere. The nodes cannot enforce this rule. The command
+/// finds the nodes in the allowed regions and contacts them directly, and a node assumes that a user with no configured region is in
+/// the node's own region.
 fn at_home(cluster: &ClusterInfo, keyspace: &KeyspaceInfo) -> Result<Keyspace, Failure> {
     let (name, homes) = (&keyspace.name, &keyspace.regions);
     let is_reached = cluster.statuses.iter().any(|it| homes.contains(&it.region));
@@ -279,8 +284,9 @@ async fn copy(node: &Admin, work: &BackupJob, shard: &Shard) -> Result<Note, Fai
     work.finish(shard, writer)
 }
 
-/// Reads a shard from all its responding replicas, for `hansa admin recover`. Includes strong writes that are accepted but not known to
-/// be chosen, keeping the write with the highest ballot for each row. Duplicate rows are harmless, because a restore merges the pages.
+/// Reads a shard from all its responding replicas, for `hansa admin recover`. Includes *strong* (consensus) writes that a replica has
+/// accepted but does not know to be committed. Of those, it keeps the write with the highest ballot for each row. Duplicate rows are
+/// harmless, because a restore merges the pages.
 async fn gather(work: &BackupJob, shard: &Shard) -> Result<Note, Failure> {
     let mut writer = work.write(shard)?;
     let mut add = |page: &ShardPage| work.add(shard, &mut writer, page);

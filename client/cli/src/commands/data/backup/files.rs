@@ -1,5 +1,7 @@
 //! Stores the files of a backup in a directory. [`hansa_backup::format`] defines their contents.
 //!
+//! Each shard has one file, which holds *pages* (batches of rows). The *manifest* lists all shard files of the backup.
+//!
 //! A file has the additional suffix `.part` until it is complete and durable. The tests are in `files/tests.rs`.
 
 use std::fs::{self, File};

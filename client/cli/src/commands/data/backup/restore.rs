@@ -1,4 +1,4 @@
-//! `hansa backup restore`: checks a backup, then merges its pages into a running cluster.
+//! `hansa backup restore`: checks a backup, then merges its *pages* (batches of rows) into a running cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -76,7 +76,8 @@ pub(super) async fn run(
     code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 
-/// Checks that these keyspaces can be restored into the cluster.
+/// Checks that the backup contains the keyspaces in `names`, and that the cluster has each keyspace of `plan` with the same type. Also
+/// rejects a cluster that was rebuilt under the backup's cluster ID.
 fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Failure> {
     let id = &cluster.id;
     let has = |name: &&String| plan.keyspaces.iter().any(|it| it.name == **name);
@@ -122,9 +123,9 @@ fn check(plan: &Plan, cluster: &ClusterInfo, names: &[String]) -> Result<(), Fai
     Ok(())
 }
 
-/// Checks that the encryption and residency of the target keyspace match the backup. A restore merges rows as they were stored, so it
-/// neither encrypts nor decrypts them. Rows that were restricted to certain regions may be restored elsewhere only if `may_leave`
-/// (`--other-regions`) is set.
+/// Checks that the target keyspace (`there`) has the same encryption setting as the keyspace in the backup (`saved`), and keeps the
+/// rows within the same regions. A restore merges rows as they were stored, so it neither encrypts nor decrypts them. Rows that were
+/// restricted to certain regions may be restored elsewhere only if `may_leave` (`--other-regions`) is set.
 fn check_protection(
     saved: &Keyspace,
     there: &KeyspaceInfo,

@@ -15,7 +15,7 @@ use crate::terminal::interrupt::Interrupt;
 use crate::terminal::progress::{PERIOD, ProgressBar};
 
 /// How many shards are processed concurrently. It matches the number of backup and restore calls that a node serves at once. The
-/// command keeps one or two pages in memory for each of these shards.
+/// command keeps one or two *pages* (batches of rows) in memory for each of these shards.
 const AT_ONCE: usize = 4;
 
 /// The progress of a backup or a restore.
@@ -89,7 +89,8 @@ where
     }
 }
 
-/// Sends a page to the first node that accepts it. The node need not hold the page's rows, because it forwards them to their replicas.
+/// Restores one page (a batch of rows), by sending it to the first node that accepts it. The node need not hold the page's rows,
+/// because it forwards them to their replicas.
 pub(super) async fn merge(
     failover: &mut FailoverRequest<'_>,
     keyspace: &str,

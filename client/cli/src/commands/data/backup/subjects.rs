@@ -1,7 +1,9 @@
 //! `hansa backup restore --keys-from`: copies the encryption keys of data subjects from one running cluster to another.
 //! The command holds the keys only in memory.
 //!
-//! The keys of erased subjects no longer exist, so their values in a backup remain unreadable.
+//! A *data subject* is a partition key whose values are encrypted with a key of their own. *Erasing* the subject
+//! destroys that encryption key. The keys of erased subjects no longer exist, so their values in a backup remain
+//! unreadable.
 
 use std::collections::BTreeSet;
 
@@ -64,8 +66,8 @@ pub(super) async fn copy_keys(
     Ok(())
 }
 
-/// Fails unless all nodes respond in a majority of the keyspace's regions. Only such a majority is certain to have every key and every
-/// erasure.
+/// Fails unless all nodes respond in a majority of the keyspace's regions. Keys are created and erased by majority quorums, so a
+/// smaller set of regions could lack a key, or still have a key that was erased.
 fn check_majority(there: &ClusterInfo, keyspace: &str) -> Result<(), Failure> {
     let responds = |node: &str| !there.silent.iter().any(|it| it == node);
     if majority_responds(there.keyspace(keyspace)?, &there.regions, responds) {

@@ -11,7 +11,8 @@ use crate::terminal::progress::ProgressBar;
 /// The maximum page size.
 const PAGE_SIZE: u32 = 1000;
 
-/// The export is not a snapshot: each row appears as it was when its page was read.
+/// Scans the keyspaces page by page and prints their rows. The export is not a snapshot: each row appears as it was when its page was
+/// read.
 pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<Code, Failure> {
     let known = types::keyspaces(&work.options.reach).await;
     let mut estimates = known.iter().filter(|it| it.r#type == "distinct");
@@ -23,7 +24,7 @@ pub(super) async fn run(work: &KvContext<'_>, keyspaces: Vec<String>) -> Result<
             estimate.name
         )));
     }
-    // On a terminal, the printed rows already show the progress.
+    // Show a progress bar only if the output is redirected. On a terminal, the printed rows already show the progress.
     let bar = (!io::stdout().is_terminal()).then(ProgressBar::new);
     let (mut rows, all) = (0, keyspaces.len() as u64 * 1000);
     for (before, keyspace) in keyspaces.into_iter().enumerate() {

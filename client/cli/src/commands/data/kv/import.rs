@@ -52,8 +52,9 @@ use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
 use crate::terminal::progress::ProgressBar;
 
-/// With `--session`, the number of writes after which the import reserves more request IDs in the session file. A reservation prevents
-/// the next command from reusing IDs if this one is killed. Each reservation covers well over this many writes.
+/// With `--session`, the number of writes after which the import reserves more request IDs in the session file. Nodes use request IDs
+/// to deduplicate retries, so the next command must not reuse any, even if this command is killed. Each reservation covers well over
+/// this many writes.
 const RESERVE_EVERY: u64 = 1 << 18;
 
 /// The number of writes that are parsed ahead.
@@ -70,10 +71,10 @@ struct Import<'a> {
     /// The line number and the row of each write in flight.
     lines: HashMap<Id, (u64, RowId)>,
     applied: u64,
-    /// The number of lines whose values have expired since the export.
+    /// The number of lines that were skipped because their `expires_at_ms` has passed or is about to pass.
     expired: u64,
-    /// Detects duplicate keys in CSV rows or JSON records that are imported with `--key`. `None` for the export format, in which
-    /// several writes to one row are intentional.
+    /// Detects duplicate keys in CSV rows or JSON records that are imported with `--key`. `None` if the file is in the format of
+    /// `hansa kv export`, in which several writes to one row are intentional.
     overwrites: Option<Overwrites>,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,
@@ -180,7 +181,7 @@ async fn check(
             write.err().map(|what| origin.wrong(number, &what))
         });
         drop(bar);
-        // After a signal, the receiver has been dropped.
+        // Sending fails only if a signal has ended the check, in which case the result is not needed.
         let _ = tell.send(wrong);
     })?;
     tokio::select! {

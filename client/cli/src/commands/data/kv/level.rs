@@ -1,4 +1,5 @@
-//! Parses `--level`: one consistency level, or ranked consistency preferences for a read.
+//! Parses `--level`: one consistency level, or, for a read, a list of levels in order of preference. Each entry of the
+//! list (a `Wish`) may have a latency limit.
 
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ fn wish(text: &str) -> Result<Wish, String> {
     Ok(Wish { level, within })
 }
 
-/// Parses a staleness bound, in milliseconds or in the units of a time to live.
+/// Parses a staleness bound, which is a number with the unit `ms`, `s`, `m`, `h` or `d`.
 fn staleness(text: &str) -> Result<Duration, String> {
     let longer = || hansa_node::settings::ttl_from(text);
     let bounds = Duration::from_millis(1)..=Duration::from_secs(24 * 60 * 60);

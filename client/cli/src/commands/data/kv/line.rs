@@ -41,7 +41,8 @@ pub(crate) enum Change {
     Add(Bytes),
     Remove(Bytes),
     Increment(i64),
-    /// Turns on a flag. A flag that is off is not exported.
+    /// Turns on a *flag*, which is a boolean field of a map. There is no opposite operation, because an export omits flags that are
+    /// off.
     TurnOn,
 }
 
@@ -156,7 +157,7 @@ fn bytes(
     }
 }
 
-/// The writes that recreate a row, with one write for each sibling.
+/// The writes that recreate a row. A row with several concurrent values (*siblings*) needs one write for each value.
 pub(crate) fn writes(keyspace: &str, row: &Row) -> Vec<Json> {
     let put = |value: &Bytes| {
         write(keyspace, row, "put", |object| {

@@ -47,7 +47,7 @@ pub(super) async fn members(
 }
 
 /// Lists the rows of a keyspace, or the rows of one partition key whose sort keys have a prefix. With `--conflicts`, lists only the
-/// rows that have several values.
+/// rows that have several concurrent values.
 pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, Failure> {
     let (encoding, conflicts, limit) = (work.encoding, args.conflicts, args.range.limit);
     let decode = |text: Option<String>| encoding.decode(&text.unwrap_or_default());
@@ -70,7 +70,8 @@ pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, F
         let head = ["key", "sort", "element"];
         return list_keys(work, call.keys_only().pages(), limit, &head, &show).await;
     }
-    // `--conflicts` may discard every row of a page, so the limit must not reduce the page size.
+    // With `--conflicts`, this command filters the rows after it has fetched them, and may discard most of them. Request full pages in
+    // that case, even if `--limit` is small.
     let size = page_size(limit.filter(|_| !conflicts));
     let pages: Pages<Page> = call.page_size(size).pages();
     let show = |row: &Row| show_row(encoding, row);

@@ -37,8 +37,8 @@ pub(crate) struct RangeArgs {
 impl RangeArgs {
     /// Adds the options to a call.
     ///
-    /// Except with `--count`, `--limit` only sets the page size, and the caller stops after enough rows. A listing with no other
-    /// options therefore also works on nodes that do not support range queries.
+    /// Except with `--count`, `--limit` only sets the page size, and the caller stops after enough rows. A listing that uses only
+    /// `--limit` therefore also works on older nodes, which do not support bounds, descending order or limits.
     pub(super) fn apply<R: Paged>(
         &self,
         encoding: Encoding,

@@ -10,7 +10,7 @@ use super::{KvContext, call};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{put_bytes, put_found, receipt};
 
-/// Prints a register's bytes, a counter's total, or a row's siblings.
+/// Prints a register's bytes, a counter's total, or a row's concurrent values (*siblings*).
 pub(super) async fn get(
     work: &KvContext<'_>,
     args: KeyArgs,

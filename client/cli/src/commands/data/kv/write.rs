@@ -11,8 +11,8 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{receipt, whole};
 
-/// Builds a put. In a `multi` keyspace, `context` is the etag from an earlier read, and the put replaces the siblings that the read
-/// returned.
+/// Builds a put. A keyspace of type `multi` keeps concurrent values side by side. In such a keyspace, `context` is the *etag* (version)
+/// from an earlier read, and the put replaces the values that the read returned.
 pub(super) fn put(
     work: &KvContext<'_>,
     args: &KeyArgs,

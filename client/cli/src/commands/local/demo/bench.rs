@@ -1,5 +1,9 @@
 //! `hansa demo --bench-strong`: measures the latency of strong gets and puts from each region. One client runs one
 //! operation at a time on an otherwise idle cluster.
+//!
+//! *Strong* operations are linearizable, and need a quorum of regions. Each reply has a *receipt*, which reports the
+//! operation's latency and its number of round trips between regions. The benchmark also checks the latency that
+//! `hansa tune` predicts.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -23,7 +27,7 @@ const OPERATIONS: u32 = 200;
 /// The number of different rows that each region's operations cycle through.
 const ROWS: u32 = 20;
 
-/// How long it may take until every node knows that the strong writes are chosen.
+/// How long it may take until every node knows that the strong writes are *chosen* (accepted by a quorum).
 const SETTLE_WITHIN: Duration = Duration::from_secs(15);
 
 /// The number of cross-region round trips that each receipt is expected to report.
@@ -57,7 +61,7 @@ impl Series {
         all - self.round_trips[expected as usize]
     }
 
-    /// One row of the report. `ideal` is the latency of the links alone.
+    /// One row of the report. `ideal` is the latency that the simulated network delay alone causes.
     fn row(&self, region: &str, operation: &str, ideal: Duration, expected: u32) -> String {
         let at = |share: f64| self.latency.value_at_quantile(share) as f64 / 1000.0;
         let ideal = ideal.as_secs_f64() * 1000.0;
@@ -183,7 +187,7 @@ async fn put(client: &Client, key: &str, number: u32) -> Result<Receipt> {
     Ok(written.context("a strong put failed")?.receipt)
 }
 
-/// Waits until every node knows that all its strong values are chosen.
+/// Waits until every node knows, for each strong write that it has accepted, that a quorum has accepted that write too.
 async fn settle(cluster: &Cluster) -> Result<()> {
     let settled = async {
         for node in 0..cluster.shape.nodes() {

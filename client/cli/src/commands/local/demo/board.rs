@@ -1,4 +1,7 @@
 //! The statistics of the demo's workload, by region and consistency level.
+//!
+//! The numbers come from each reply's *receipt*, which reports the operation's latency, how stale its result may be,
+//! and whether it met a concurrent write.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -42,7 +45,8 @@ pub(crate) struct Cell {
     failed: u64,
     /// The worst staleness in the receipts.
     staleness: Option<Duration>,
-    /// Receipts of operations that merged or absorbed a concurrent write.
+    /// The number of operations that merged with or overwrote a concurrent write, or that folded earlier eventual writes into a
+    /// strongly consistent value.
     merges: u64,
 }
 
@@ -74,7 +78,7 @@ impl Cell {
         self.failed
     }
 
-    /// Operations that merged or absorbed a concurrent write.
+    /// The number of operations that met a concurrent write; see the field `merges`.
     pub(crate) fn merges(&self) -> u64 {
         self.merges
     }

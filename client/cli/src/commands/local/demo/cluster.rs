@@ -1,4 +1,5 @@
-//! The running demo: links, nodes and clients, from start to stop.
+//! Starts and stops the demo's nodes, clients and *links*, which are the TCP proxies that delay the traffic between
+//! regions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) launcher: Launcher,
     /// One client per region. These clients do not fail over to other regions.
     pub(crate) clients: Vec<Client>,
-    /// Time from the start until all links were up and all nodes were in the `voting` state.
+    /// Time from the start until all links were up and all nodes counted toward quorums.
     pub(crate) ready_after: Duration,
 }
 

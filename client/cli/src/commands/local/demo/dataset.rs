@@ -87,8 +87,9 @@ fn records() -> Result<Vec<Record>> {
         .collect()
 }
 
-/// Loads the data set at level `eventual`, and returns the number of lines. `clients` has one client per region. `resumed` means
-/// that an interrupted load may have written some lines. Existing counters are then skipped, and all other writes are idempotent.
+/// Loads the data set at level `eventual`, and returns the number of lines. `clients` has one client per region. `resumed` means that
+/// an interrupted load may have written some lines. Increments are then skipped for counters that are not zero. All other writes are
+/// idempotent and are repeated.
 ///
 /// # Errors
 /// When a write fails.
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn every_row_is_written_by_one_line() {
-        // Resuming an interrupted load depends on this property. So does concurrent loading, which applies the lines in no defined order.
+        // `load` relies on this. It applies the lines in no defined order, and when it resumes, it assumes that a counter that is not
+        // zero has received its only increment.
         let records = records().unwrap();
         let row = |it: &Record| {
             let element = match &it.change {

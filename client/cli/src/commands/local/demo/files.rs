@@ -21,8 +21,8 @@ const KEYSPACES: [(&str, &str); 4] = [
     ("counters", "counter"),
 ];
 
-/// An empty keyspace for each remaining type. They come last in the topology, because a reused `--data-dir` may have been created
-/// without them, and its nodes accept new keyspaces only at the end of the list.
+/// An empty keyspace for each value type that the sample data does not use. They come last in the topology file, because a reused
+/// `--data-dir` may have been created without them, and a node with existing data accepts new keyspaces only at the end of the list.
 const EMPTY_KEYSPACES: [(&str, &str); 5] = [
     ("tickets", "quota"),
     ("customers", "map"),
@@ -114,8 +114,8 @@ impl Files {
         self.temporary.is_none()
     }
 
-    /// The cluster ID. Each temporary directory gets a new ID, so that a session token from an earlier demo is rejected instead of
-    /// waiting for writes that no longer exist.
+    /// The cluster ID. Each temporary directory gets a new ID, so that nodes reject a client's saved session from an earlier demo.
+    /// Otherwise, that session's reads would wait for writes that no longer exist.
     fn cluster(&self) -> String {
         match self.is_kept() {
             true => "demo".to_owned(),
@@ -229,7 +229,8 @@ fn keyspace(shape: &Shape, name: &str, value_type: &str) -> String {
 /// The cache size of each node. All nodes share one machine, so the default would be too large.
 const CACHE: &str = "16MiB";
 
-/// The settings of one node, which dials the nodes of other regions through its own links.
+/// The text of one node's settings file. Its `[dial]` table routes the node's connections to other regions through the proxies in
+/// `plan`, which add the simulated latency.
 fn settings(
     shape: &Shape,
     ports: Ports,
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_accept_their_settings_and_dial_their_own_links() {
+    fn generated_settings_are_valid_and_use_proxies_only_for_other_regions() {
         let shape = Shape::new(2, &[]);
         let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
         let plan = links::plan(&shape, ports);
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_directory_rejects_different_options() {
+    fn a_reused_data_directory_rejects_different_options() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("kept");
         let one = Shape::new(1, &[]);

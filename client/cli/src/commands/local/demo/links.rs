@@ -1,6 +1,8 @@
 //! The demo's simulated wide-area network: one TCP proxy (a *link*) for each ordered pair of nodes in different
 //! regions.
 //!
+//! A *cut* stops the delivery of a region's traffic to simulate a network partition, until the cut is *healed*.
+//!
 //! Every node connects to each of its peers, so a pair of nodes has two connections, and each connection has its own
 //! link. A link delays each direction by half the round-trip time. Nodes in the same region connect without a proxy.
 //! The tests are in `links/tests.rs`.
@@ -31,7 +33,7 @@ pub(crate) struct PlannedLink {
     pub(crate) one_way: Duration,
 }
 
-/// How many links a cluster of this shape needs.
+/// How many links a cluster with these regions and nodes needs.
 pub(crate) fn count(shape: &Shape) -> usize {
     pairs(shape).count()
 }

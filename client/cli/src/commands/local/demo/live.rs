@@ -48,7 +48,7 @@ pub(crate) async fn run(cluster: &mut Cluster, cuts: &[ScheduledCut]) -> Result<
     let session = cluster.files.path().join("me.token").display().to_string();
     let certs = cluster.nodes.certs.is_some().then(|| cluster.files.certs());
     let hints = hints(&cluster.shape, &cluster.nodes, &session, certs.as_deref());
-    // On a terminal, the legend is printed under every table.
+    // Print the legend once now, unless the output is a terminal, where every table ends with the legend.
     let legend = if terminal { "" } else { LEGEND };
     if !show(&(hints + legend)) {
         return Ok(());
@@ -139,7 +139,7 @@ async fn look(shape: &Shape, nodes: &Nodes) -> ([Lag; REGIONS.len()], Vec<String
     (answers.map(|answers| Lag::of(&answers)), silent.collect())
 }
 
-/// Cuts and heals regions at the times that `--cut` specifies.
+/// Disconnects and reconnects regions at the times that `--cut` specifies.
 fn schedule(
     links: &Arc<Links>,
     cuts: &[ScheduledCut],
@@ -154,7 +154,7 @@ fn schedule(
                 sleep_until(ready + at).await;
                 let changed = links.set(cut.region, None, CutDirection::Both, is_cut);
                 let name = cut.region_name();
-                // If the receiver is gone, the message is not needed.
+                // Sending fails only if the live view has ended, in which case the message is not needed.
                 let _ = news.send(format!(
                     "{done} {name}: {changed} link directions, as scheduled"
                 ));

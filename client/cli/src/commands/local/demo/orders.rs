@@ -1,4 +1,5 @@
-//! Serves `Admin.SetLink` on the demo's admin port. `hansa admin cut` and `hansa admin heal` call it.
+//! Serves `Admin.SetLink` on the demo's admin port. `hansa admin cut` calls it to disconnect a region, and
+//! `hansa admin heal` to reconnect it. Both act on the *links*, which are the TCP proxies between the demo's regions.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -37,7 +38,7 @@ impl LinkController {
         };
         let changed = self.links.set(region, peer, way, change.cut);
         let done = if change.cut { "cut" } else { "healed" };
-        // If the receiver is gone, the message is not needed.
+        // Sending fails only if the demo's live view has ended, in which case the message is not needed.
         let _ = self.news.send(format!(
             "{done} {}: {changed} link directions",
             change.region

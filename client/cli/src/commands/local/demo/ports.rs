@@ -1,6 +1,8 @@
 //! The demo's ports. They are fixed, so that the demo can print commands that work as shown. `--port-base` shifts them
 //! all.
 //!
+//! A *link* is a TCP proxy that delays the traffic from one node to a node in another region.
+//!
 //! | Purpose | Default | Offset from the base |
 //! | --- | --- | --- |
 //! | Demo admin | 7100 | 0 |

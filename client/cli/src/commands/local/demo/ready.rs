@@ -1,4 +1,5 @@
-//! Waits until the cluster is ready: every node votes, accepts writes and reaches all its peers.
+//! Waits until the cluster is ready: every node *votes* (counts toward quorums), accepts writes and reaches all its
+//! peers.
 
 use std::time::Duration;
 

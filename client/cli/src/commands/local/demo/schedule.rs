@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::shape::{REGIONS, region_index};
 
-/// One `--cut` option: a period in which the links of a region deliver nothing.
+/// One `--cut` option: a period in which a region is disconnected from the other regions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ScheduledCut {
     /// The region's index.

@@ -1,5 +1,5 @@
-//! The additions of `hansa demo --secure`: certificates, users, encrypted stores, keys that are restricted by
-//! residency, and erasable values.
+//! The additions of `hansa demo --secure`: certificates, users, encrypted stores, a key prefix whose data must stay in
+//! one region, and values that can be erased by destroying their encryption key.
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -4,6 +4,8 @@
 //! test fails if an acknowledged write is missing at the end, or if a session ever reads a state older than one it has
 //! seen. Progress goes to standard error. The verdict and the measurements go to standard output as one line of JSON.
 //!
+//! A *cut* blocks a region's traffic to simulate a network partition, and lasts until it is *healed*.
+//!
 //! Read `actor.rs` and `ledger.rs` first. The test has these parts:
 //!
 //! * `levels.rs`: uses every consistency level from every region.
@@ -125,9 +127,9 @@ async fn inject_faults(
     ));
     one_way::run(cluster, run_state, figures).await?;
     if cluster.shape.nodes() > REGIONS.len() {
-        // With several nodes per region, writes from the last second before a cut can block sessions
-        // (docs/reference/guarantees.md), so let the regions catch up first. With one node per region, the next cut follows
-        // immediately.
+        // With several nodes per region, a session that has seen a write from the last second before a cut can block until the cut is
+        // healed (`docs/reference/guarantees.md`). Let the regions catch up before the next cut. With one node per region, no pause is
+        // needed.
         sleep(BETWEEN_CUTS).await;
     }
 

@@ -1,5 +1,5 @@
-//! The demo's live statistics. On a terminal, the table is redrawn in place. Other outputs get one line per period. The
-//! tests are in `table/tests.rs`.
+//! The demo's live statistics. On a terminal, the table is redrawn in place. If the output is redirected, each update
+//! is printed as one line. The tests are in `table/tests.rs`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(crate) struct View<'a> {
     pub(crate) cells: &'a Cells,
     /// The lag of each region.
     pub(crate) lags: [Lag; REGIONS.len()],
-    /// Descriptions of the active cuts.
+    /// Descriptions of the active *cuts* (simulated network partitions), such as `us-east (inbound)`.
     pub(crate) cut: Vec<String>,
     /// The names of the nodes that do not answer.
     pub(crate) silent: Vec<String>,

@@ -1,5 +1,5 @@
 //! The light workload that the live table reports on. It runs a few operations per second in every region and at every
-//! level, on keys that all regions share.
+//! consistency level, on keys that all regions share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const RATES: [u32; LEVELS.len()] = [40, 15, 4];
 /// The number of rows that all regions and levels write. It is small, so that concurrent writes occur and are merged.
 const SHARED_ROWS: u32 = 8;
 
-/// The timeout of one operation. In an isolated region, it is long enough to show how quickly requests are rejected.
+/// The timeout of one operation. It is long enough that a request in an isolated region is rejected by the node instead of timing out.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// The running workload. Dropping it stops the workload.

@@ -220,8 +220,8 @@ const ALERTS: [Alert; 28] = [
     },
     Alert {
         name: "HansaBackupBehind",
-        // `max_over_time` looks back one day, which keeps the alert firing after the last `hansa-sink` process has stopped serving
-        // metrics.
+        // `max_over_time` looks back one day, which keeps the alert firing even after every `hansa-sink` process (the program that
+        // writes the continuous backup) has stopped serving metrics.
         expression: "time() - max by (sink) (max_over_time(hansa_sink_backup_newest_restorable_timestamp_seconds[1d])) > 120",
         minutes: 3,
         severity: Severity::Critical,

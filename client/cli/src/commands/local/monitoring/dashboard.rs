@@ -1,4 +1,4 @@
-//! A dashboard for Grafana: one panel for each metric of the catalogue.
+//! A dashboard for Grafana: one panel for each metric that a node exports (`METRICS`).
 
 use hansa_node::metrics::{Described, METRICS};
 use serde_json::{Value as Json, json};

@@ -2,8 +2,8 @@
 
 use hansa_client::admin::KeyspaceInfo;
 
-/// If concurrent writes overwrite at least this fraction of all writes, the advice is `strong`: avoiding the lost updates is then worth
-/// a round trip between regions.
+/// If at least this fraction of all writes is overwritten by concurrent writes, the recommended level is `strong`. Avoiding the lost
+/// updates is then worth a round trip between regions.
 const LOST_MAX: f64 = 0.01;
 
 /// The usage of a keyspace since the nodes started.

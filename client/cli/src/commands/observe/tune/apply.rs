@@ -1,4 +1,8 @@
-//! `hansa tune apply`: previews the cost of a different default level for a keyspace, and applies it with `--yes`.
+//! `hansa tune apply`: previews the latency of a different default level for a keyspace, and applies that level with
+//! `--yes`.
+//!
+//! The *default level* is the consistency level of requests that do not specify one. The default levels of all
+//! keyspaces share one *version* number, which increases with each change.
 
 use std::time::Duration;
 
@@ -77,7 +81,7 @@ pub(super) async fn run(
     )
 }
 
-/// The argument that selects the level from the topology file.
+/// The special level argument that removes an override, so that the keyspace uses the default level from the cluster's topology again.
 const TOPOLOGY: &str = "topology";
 
 /// Sets the keyspace's default level, and returns the new version of the default levels. The change needs a quorum, so the nodes are
@@ -139,7 +143,7 @@ struct Change<'a> {
     found: &'a KeyspaceInfo,
     /// The default level after the change.
     level: &'a str,
-    /// The level as the user specified it.
+    /// The level argument as the user typed it, which may be `topology`.
     named: &'a str,
     /// The version of the default levels: the current version, or the new version after a change.
     version: u64,

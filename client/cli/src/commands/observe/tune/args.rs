@@ -14,11 +14,11 @@ const LEVELS: [&str; 3] = ["eventual", "session", "strong"];
 /// A hypothetical change to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WhatIf {
-    /// This region is lost.
+    /// The named region becomes unreachable.
     Lose(String),
     /// This level becomes the default level.
     Level(String),
-    /// A region is added. The times are its round trips to the existing regions, in display order.
+    /// A region is added. The times are its round trips to the existing regions, in the order in which `hansa latency` lists them.
     Add(String, Vec<Duration>),
 }
 

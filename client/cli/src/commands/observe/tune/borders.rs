@@ -1,5 +1,5 @@
 //! Measurements between regions: replication lag, the bytes that cross each region boundary, and contention between
-//! strong requests.
+//! *strong* (consensus-based) requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,21 +14,21 @@ use crate::terminal::exit::Failure;
 use crate::terminal::output::{self, Output};
 use crate::terminal::text::micros;
 
-/// The metric label values that indicate contention: a strong request met a competing ballot, or was combined into another
-/// request's proposal.
+/// The values of the label `note` in `hansa_notes_total` that indicate contention. A strong request was either rejected because of a
+/// competing ballot (`nacked`), or combined into another request's proposal (`combined`).
 const CONTENDED: [&str; 2] = ["nacked", "combined"];
 
 /// The link from one region to another, as the first region's nodes measure it.
 struct RegionLink {
     to: String,
     round_trip: Option<Duration>,
-    /// The staleness of this region relative to the other region.
+    /// The replication lag of the first region behind region `to`.
     staleness: Option<Duration>,
     /// The bytes sent since the nodes started.
     sent: f64,
 }
 
-/// Merges a node's staleness relative to each other region into `late`, keeping the maximum.
+/// Records in `late` how far a node's replication lags behind each other region. Keeps the highest lag for each region.
 pub(super) fn add_staleness(late: &mut BTreeMap<String, Duration>, status: &StatusReply) {
     for peer in status.peers.iter().filter(|it| it.region != status.region) {
         if let Some(ms) = peer.staleness_ms {

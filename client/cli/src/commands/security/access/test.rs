@@ -76,7 +76,8 @@ pub(super) fn run(
     )
 }
 
-/// Fails if the user's region is not in the topology. Testing with a different region instead would give a misleading result.
+/// Fails if the access rules assign the user to a region that the cluster does not have. Grants can depend on the user's region, so
+/// falling back to another region would give a misleading result.
 fn check_user_region(names: &Names, user: &str, region: Option<&String>) -> Result<(), Failure> {
     match region.filter(|it| names.region(it).is_none()) {
         Some(region) => Err(Failure::local(format!(

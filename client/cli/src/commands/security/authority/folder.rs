@@ -107,7 +107,8 @@ impl Authority {
     /// call repeats it.
     pub(crate) fn replace(&self) -> Result<(Vec<String>, &'static str), Failure> {
         let (believed, key) = (self.dir.join(CA), key_place(&self.dir)?);
-        // `next` holds the key and certificate of the new CA. The first certificate in `ca.crt` belongs to the CA that signs.
+        // The files show which step is due. The file `next` exists from step 1 until step 2 is complete, and holds the key and
+        // certificate of the new CA. `all` is the text of `ca.crt`, whose first certificate belongs to the CA that currently signs.
         let (all, next) = (text(&believed)?, key.with_extension("next.key"));
         if !next.exists() {
             if let Some((second, _)) = all.match_indices(BEGINS).nth(1) {
@@ -237,8 +238,8 @@ pub(crate) fn held(dir: &Path) -> Result<Vec<StoredCertificate>, Failure> {
     Ok(held)
 }
 
-/// The path of the CA's key. It is next to the directory's canonical path, so that copying the directory does not copy the key. The
-/// directory must exist.
+/// The path of the CA's key. For the directory `DIR`, with symbolic links resolved, it is `DIR.ca.key`. The key is outside the
+/// directory so that copying the directory does not copy the key. The directory must exist.
 fn key_place(dir: &Path) -> Result<PathBuf, Failure> {
     let dir = fs::canonicalize(dir).map_err(|error| wrong(dir, error))?;
     let Some(name) = dir.file_name() else {

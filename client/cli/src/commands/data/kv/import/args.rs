@@ -101,7 +101,7 @@ pub(crate) struct RecordArgs {
 }
 
 impl ImportArgs {
-    /// Returns `None` if the file contains writes in the export format instead of plain records.
+    /// Returns `None` if the file contains writes in the format of `hansa kv export` instead of plain records.
     pub(crate) fn records(&self) -> Option<RecordArgs> {
         Some(RecordArgs {
             keyspace: self.keyspace.clone()?,

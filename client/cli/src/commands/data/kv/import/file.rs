@@ -1,4 +1,5 @@
-//! The input file of `import` and `atomic`. Each JSON object or CSV row describes one write.
+//! The input file of `hansa kv import` and `hansa kv atomic`. Each *record* (a JSON object or a CSV row) describes one
+//! write.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, Cursor, Read, stdin};
@@ -24,7 +25,7 @@ pub(super) const TEXT_ADVICE: &str = "the text is not valid UTF-8: save the file
 pub(super) const TOO_LONG: &str =
     "the record is longer than 8 MiB, but a value can be at most 1 MiB";
 
-/// A record's number, and its write or parse error.
+/// A record's line number (or its position in a JSON array), and the parsed write or the parse error.
 pub(crate) type Item = (u64, Result<Write, String>);
 
 /// The source of the writes.
@@ -59,7 +60,8 @@ pub(crate) struct ChangeReader {
 }
 
 impl ChangeReader {
-    /// Opens the file at `path`, or standard input for `-`. Without `records`, the input must contain writes in the export format.
+    /// Opens the file at `path`, or standard input for `-`. Without `records`, the input must contain writes in the format of
+    /// `hansa kv export`.
     pub(crate) fn open(
         path: &Path,
         encoding: Option<&'static Encoding>,
@@ -88,7 +90,8 @@ impl ChangeReader {
         if let Some(args) = records {
             let (head, is_json) = detect_json(&mut text).map_err(failed)?;
             text = Box::new(Cursor::new(head).chain(text));
-            // A title or a column name may look like JSON. `--separator` and `--skip-lines` therefore force the CSV parser.
+            // The first line of a CSV file may happen to look like JSON. The CSV options `--separator` and `--skip-lines` therefore
+            // override the detection and select the CSV parser.
             if !is_json || args.separator.is_some() || args.skip_lines.is_some() {
                 table = Some(args);
             } else if args.quotes.is_some() || args.cells.is_some() {

@@ -22,8 +22,8 @@ enum JsonLayout {
     Ended,
 }
 
-/// The text of an object, and the line on which it starts. The line is `None` for a single-line object outside an array, whose record
-/// number is already its line number.
+/// The text of an object, and the line on which it starts. The line is used in syntax errors. It is `None` for a single-line object
+/// outside an array, because every error about such an object already names its line.
 type Object = (Vec<u8>, Option<u64>);
 
 /// An iterator that converts JSON objects to writes.
@@ -76,7 +76,7 @@ impl JsonReader {
         Ok(objects)
     }
 
-    /// The unit of the record numbers.
+    /// The word with which messages number the objects: "entry" in an array, and "line" otherwise.
     pub(super) fn unit(&self) -> &'static str {
         match self.form {
             JsonLayout::Array => "entry",

@@ -33,7 +33,8 @@ impl RowId {
     }
 }
 
-/// Increments that are not negative commute, even in a quota, so they do not wait for each other.
+/// Increments that are not negative commute, even in a *quota* (a counter that cannot go below zero), so they do not wait for each
+/// other.
 fn only_adds(write: &Write) -> bool {
     matches!(write.change, Change::Increment(by) if by >= 0)
 }

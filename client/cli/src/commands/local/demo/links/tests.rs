@@ -67,7 +67,8 @@ fn healing_one_region_keeps_the_cuts_of_another() {
 fn a_cut_can_be_limited_to_one_direction_or_one_peer() {
     let mut cuts = Cuts::default();
     cuts.change(0, Some(1), CutDirection::Inbound, true);
-    // Here, forward is from us-east to eu-central, so only the backward direction is cut.
+    // `of` returns [forward, backward]. The traffic into region 0 from region 1 is cut. That is the backward direction of the link that
+    // region 0 dials, and the forward direction of the link that region 1 dials.
     assert_eq!(cuts.of(0, 1), [Cut::Open, Cut::Blackhole]);
     assert_eq!(cuts.of(1, 0), [Cut::Blackhole, Cut::Open]);
     assert_eq!(cuts.of(0, 2), [Cut::Open; 2]);
@@ -75,7 +76,7 @@ fn a_cut_can_be_limited_to_one_direction_or_one_peer() {
 }
 
 #[tokio::test]
-async fn running_links_count_each_direction_that_changes() {
+async fn set_returns_the_number_of_link_directions_that_changed() {
     let shape = Shape::new(1, &[]);
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     // Let the system choose the ports, because this test does not need fixed ones.

@@ -1,5 +1,6 @@
-//! A client of the smoke test. It runs one operation at a time, records it in the history, enters its writes in the
-//! ledger, and detects when its session reads a state older than one it has seen.
+//! An *actor* is a client of the smoke test. It runs one operation at a time, and detects when its session reads a
+//! state older than one it has seen. It records every operation in the *history*, which is a Jepsen-style log. It also
+//! enters its writes in the *ledger*, against which the final state is checked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -120,8 +121,8 @@ impl SessionObservations {
         let seen = self.totals.entry(key.to_owned()).or_default();
         match split(by) {
             (weak, 0) => seen.0 |= weak,
-            // A strong increment has no identifying bit (see `ledger.rs`), so record only that later totals must include at least one
-            // strong increment.
+            // Each eventual or session increment sets its own bit of the total, but all strong increments add the same amount (see
+            // `ledger.rs`). Record only that later totals must include at least one strong increment.
             (_, strong) => seen.1 = seen.1.max(strong),
         }
     }
@@ -151,7 +152,7 @@ pub(crate) struct Actor {
     counted: bool,
 }
 
-/// Makes a call on the session, or on the client for level `eventual`.
+/// Makes a call through the actor's session. At the consistency level `eventual`, calls the client directly, without the session.
 macro_rules! call {
     ($actor:expr, $level:expr, $operation:ident ( $($argument:expr),* )) => {
         match $level {

@@ -25,7 +25,8 @@ const WRITES: usize = 30;
 /// How long a write may take.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Runs the clients, and counts the syncs of the region's stores meanwhile, including those of the background load.
+/// Runs the clients, and counts the disk syncs of the region's nodes in that time. The count includes the syncs caused by the smoke
+/// test's background load, which runs concurrently.
 pub(super) async fn run(
     cluster: &Cluster,
     run_state: &Arc<SharedRunState>,

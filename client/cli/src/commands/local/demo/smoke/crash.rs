@@ -13,8 +13,8 @@ use super::super::shape::REGIONS;
 use super::actor::{Actor, SharedRunState};
 use super::{KILLED_NODE, SmokeResults, millis, until};
 
-/// How long the node may take to vote again. Another region is isolated at the same time, so strong operations need this node's region
-/// for a majority.
+/// How long the restarted node may take to *vote* (count toward quorums) again, and how long strong writes may take to succeed again.
+/// Another of the three regions is isolated at the same time, so there is no majority without this node's region.
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
 /// How long an operation may take.
@@ -90,8 +90,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Whether the node has restarted, votes again and has kept its data. A node that may have lost data chooses a new *incarnation*, which
-/// is the random number that identifies it as the writer of its logs.
+/// Whether the node has restarted, votes again and has kept its data. `start` increases with every startup. `incarnation` is a random
+/// number that the node replaces whenever it may have lost data.
 fn is_back(before: &StatusReply, now: &StatusReply) -> bool {
     now.standing == i32::from(Standing::Voting)
         && now.start > before.start

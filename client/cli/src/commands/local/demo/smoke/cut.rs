@@ -1,4 +1,4 @@
-//! Isolates a region, checks the behavior of both sides of the partition, and heals the cut.
+//! Isolates a region, checks the behavior of both sides of the partition, and reconnects the region (*heals the cut*).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Checks the cluster after the cut is healed: all nodes have equal *digests* (hashes of each keyspace's rows), and
-//! every region has every acknowledged write.
+//! Checks the cluster after the smoke test's network partition has ended: all nodes have equal *digests* (hashes of
+//! each keyspace's rows), and every region has every acknowledged write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

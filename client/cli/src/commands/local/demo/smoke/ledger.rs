@@ -1,8 +1,9 @@
 //! Records the writes of a smoke test, and checks that the final state includes those that were acknowledged.
 //!
-//! Only the smoke test writes to these keys, and every written value is unique. Each eventual or session increment adds
-//! a different power of two, using every second bit below 2^40. Strong increments count in units of 2^40. A total
-//! therefore shows which increments it includes, and an increment that was applied twice sets an unused bit.
+//! Only the smoke test writes to these keys, and every written value is unique. Each increment of a counter at the
+//! consistency level `eventual` or `session` (a *weak* increment) adds a different power of two, using every second bit
+//! below 2^40. Each increment at the level `strong` adds 2^40. A total therefore shows which increments it includes,
+//! and an increment that was applied twice sets an unused bit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -34,7 +35,7 @@ struct Counter {
 struct Set {
     acked: BTreeSet<String>,
     maybe: BTreeSet<String>,
-    /// The elements that an actor has tried to remove. They may or may not be present.
+    /// The elements that a test client has tried to remove. They may or may not be present.
     removing: BTreeSet<String>,
 }
 
@@ -49,7 +50,7 @@ struct Facts {
     weak: u32,
 }
 
-/// The ledger of one run, which all actors share.
+/// The ledger of one run, which all test clients share.
 #[derive(Default, Debug)]
 pub(crate) struct Ledger(Mutex<Facts>);
 
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_duplicated_and_unknown_increments_are_detected() {
+    fn lost_duplicated_and_never_sent_increments_are_detected() {
         let ledger = Ledger::default();
         ledger.incremented("k", 1, WriteOutcome::Acked);
         ledger.incremented("k", 4, WriteOutcome::Maybe);
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_and_unknown_elements_are_detected() {
+    fn lost_and_never_added_elements_are_detected() {
         let ledger = Ledger::default();
         ledger.added("k", "kept", WriteOutcome::Acked);
         ledger.added("k", "removed", WriteOutcome::Acked);

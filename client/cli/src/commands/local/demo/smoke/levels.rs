@@ -36,7 +36,7 @@ pub(super) async fn run(run_state: &Arc<SharedRunState>) -> Result<()> {
     Ok(())
 }
 
-/// Writes in one region and reads in all.
+/// Writes a register in `region`, and checks that a read at the same level returns the value in every region.
 async fn registers(
     run_state: &Arc<SharedRunState>,
     region: usize,
@@ -144,7 +144,8 @@ async fn counters_and_sets(
     Ok(())
 }
 
-/// Checks compare-and-set on an absent row, on a version and with a failing condition, and then checks deletion.
+/// Checks three cases of compare-and-set: the row is expected to be absent, the row is expected to have a given version, and the
+/// condition is false. Then checks that the row can be deleted.
 async fn conditions(run_state: &Arc<SharedRunState>, region: usize) -> Result<()> {
     let key = format!("{}/levels/{}-cas", run_state.history.run(), REGIONS[region]);
     let mut actor = Actor::new(run_state, region, DEADLINE);

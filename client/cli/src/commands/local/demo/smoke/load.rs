@@ -97,7 +97,7 @@ async fn run(
             _ = ticks.tick() => {}
         }
         let level = levels[rand::rng().random_range(0..levels.len())];
-        // Ignore the result, because the actor records every outcome in the history.
+        // Ignore the result, because `Actor` has already recorded the outcome in the test's history.
         let _ = operate(&mut actor, &run_state, level).await;
         if hops {
             let region = rand::rng().random_range(0..REGIONS.len());

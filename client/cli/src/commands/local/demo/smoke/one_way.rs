@@ -1,4 +1,4 @@
-//! Cuts one direction of a region's links, so that the region receives messages but its own messages are not delivered.
+//! Simulates a one-way network partition, in which a region receives messages but its own messages are not delivered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// The number of puts, and of gets, that each region runs sequentially.
 const ROUNDS: usize = 200;
 
-/// Cuts the region's outbound traffic, measures eventual operations in every region, and heals the cut.
+/// Blocks the outbound traffic of `CUT_REGION`, measures the latency of eventual operations in every region, and unblocks the traffic.
 pub(super) async fn run(
     cluster: &Cluster,
     run_state: &Arc<SharedRunState>,

@@ -57,11 +57,12 @@ impl Cell {
         }
     }
 
-    /// Returns the text of a cell that is not a key or a set element. `points` is true if commas separate the file's cells, which
-    /// implies that its numbers use decimal points.
+    /// Returns the text of a cell that is not a key or a set element. `cells` is the value of `--cells`. `points` is true if commas
+    /// separate the file's cells, which implies that its numbers use decimal points.
     ///
     /// # Errors
-    /// Why the cell is ambiguous, and which option resolves that.
+    /// If the cell is ambiguous, does not match `--cells`, or was damaged by a spreadsheet. The message names the option that resolves
+    /// this.
     pub(super) fn value(&self, cells: Option<Cells>, points: bool) -> Result<String, String> {
         if cells == Some(Cells::Text) {
             return Ok(self.text.clone());
@@ -104,7 +105,8 @@ fn tidied(text: &str, cells: Cells) -> Result<Option<String>, String> {
         Cells::Point | Cells::Text => (with_point(text), with_comma(text), "point"),
     };
     match other {
-        // A number that is already in normal form, such as 12.5, is accepted in either format.
+        // Reject a number that is valid only in the other format. The exception is a number that needs no conversion, such as 12.5 with
+        // `--cells comma`.
         Some(other) if number.is_none() && other != text => Err(format!(
             "`{text}` is not a number with a decimal {name}: correct the cell, or {UNCHANGED}"
         )),
@@ -177,8 +179,9 @@ fn signed(text: &str) -> (&'static str, &str) {
     negative.map_or(("", text), |digits| ("-", digits))
 }
 
-/// Whether this is a number in scientific notation with an exponent below 11, such as `1e-05` or `1.25E+01`. Such a number is not the
-/// result of shortening, because spreadsheets shorten only numbers of twelve or more digits.
+/// Whether this is a number in scientific notation with an exponent below 11, such as `1e-05` or `1.25E+01`. Spreadsheets round long
+/// numbers to scientific notation and lose digits, but only for numbers of twelve or more digits. A smaller exponent is therefore not a
+/// sign of such damage.
 fn is_ordinary_exponent_form(text: &str) -> bool {
     text.split_once(['E', 'e'])
         .is_some_and(|(digits, exponent)| {
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_format_also_trims_cells_and_lowercases_booleans() {
+    fn cells_comma_option_also_trims_cells_and_lowercases_booleans() {
         for (text, stored) in [
             ("TRUE", "true"),
             (" Anna", "Anna"),

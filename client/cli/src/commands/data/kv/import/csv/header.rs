@@ -10,7 +10,7 @@ use crate::commands::data::kv::import::warnings::{WarningKind, Warnings};
 /// The separators that are detected, in order of preference.
 const SEPARATORS: &[u8] = b",;\t|";
 
-/// How many title lines can be detected above the header. This is more than the title of a typical report.
+/// The maximum number of *title lines*, such as a report's name and date, that are skipped automatically above the header.
 const TITLE_LINES_MAX: usize = 20;
 
 /// The write that a row describes, with the index of the column that holds its operand.
@@ -68,7 +68,8 @@ pub(super) fn find(
     let separators = separator.map_or(SEPARATORS.to_vec(), |it| vec![it]);
     let first = lines.number();
     let title_lines_max = args.skip_lines.map_or(TITLE_LINES_MAX, |_| 0);
-    // If no line is the header, the error describes the first line that has several cells, or else the first line.
+    // The error to report if no line has the requested columns, as (whether the line has several cells, line number, message). It
+    // describes the first line that has several cells, or else the first line.
     let mut closest: Option<(bool, u64, String)> = None;
     for offset in 0..=title_lines_max {
         let mut candidates = Vec::new();

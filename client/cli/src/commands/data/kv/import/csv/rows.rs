@@ -139,7 +139,7 @@ enum Quoting {
     Standard,
     /// Tab-separated, and no row has contained a quote yet.
     Unknown,
-    /// Tab-separated, and inferred from the row in this line.
+    /// The file is tab-separated, and its quoting was inferred from the row at the given line number.
     Inferred(Quotes, u64),
 }
 
