@@ -1,4 +1,7 @@
 //! The parts of client requests and of their replies. `unstable/request.rs` defines the requests and replies themselves.
+//!
+//! Strong operations use Paxos: a node proposes a value under a ballot, and the value is *chosen* once a quorum of acceptors has accepted
+//! it.
 
 use std::time::Duration;
 
@@ -130,7 +133,7 @@ pub enum Path {
     Proven,
     /// A read that had to send a value to the acceptors again, to make sure that it was chosen.
     Helped,
-    /// Executed in the nearest other region: one round trip.
+    /// The node sent the operation to the nearest other region, which executed it: one round trip.
     Delegated,
     /// A quorum promised, then a quorum accepted: two round trips.
     Prepared,
@@ -180,7 +183,7 @@ pub struct Receipt {
     pub wan_round_trips: u8,
     /// How a strong operation was finally decided, or `None` at other levels.
     pub path: Option<Path>,
-    /// Whether eventual state was absorbed into the strong value for this request.
+    /// Whether this strong request merged eventual writes to the row into the value that it chose.
     pub absorbed: bool,
     /// Whether a concurrent write was merged or overwritten by this request.
     pub merged: bool,

@@ -1,5 +1,6 @@
-//! The roster of stored format 1: the replicas of a region that may write, and the ends of the logs that are closed.
-//! Seals replace rosters in format 2.
+//! The *roster* of stored format 1 records which replicas of a region may write. A replica that may not write is *closed*, and the roster
+//! records the last position, or *end*, of each of its logs. From format 2 on, the replicas instead decide the ends of one writer's logs at
+//! a time, in a *seal*.
 //!
 //! The replicas that hold the same shards in one region decide each [`Roster`] version with Paxos: a majority promises
 //! a ballot, and a roster is chosen when a majority accepts it under that ballot. A promise can include a *fence*: the
@@ -10,6 +11,8 @@
 //! This file has the data and the acceptor's rules, and `roster/decree.rs` has the messages.
 //! `replica/membership/format1.rs` sends the messages and updates the logs.
 //! `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the reason for each rule.
+//!
+//! A replica writes in a *term*, which is named after the roster version that allowed the replica to write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +32,7 @@ pub use decree::{Decree, Tail};
 /// after it has lost data.
 pub const REPLICAS_MIN: usize = 2;
 
-/// A roster's version number. The version that admitted a node is the *term* of the node's logs.
+/// A roster's version number. The version that allowed a node to write is the *term* of the logs that the node writes from then on.
 pub type Version = u64;
 
 impl ReplicaSet {
@@ -130,8 +133,9 @@ impl Roster {
         }
     }
 
-    /// Whether a majority of the replicas stays open if `node` is closed. That is required because any majority can readmit a closed
-    /// replica, while closed timestamps count only open replicas. Every majority must therefore contain an open replica.
+    /// Whether a majority of the replicas stays open if `node` is closed. Any majority can let a closed replica write again, but other
+    /// nodes consult only the open replicas to learn whether they have all of the region's writes. Every majority must therefore contain an
+    /// open replica.
     pub fn may_close(&self, node: NodeId) -> bool {
         let open = self.members.values().filter(|m| **m != Member::Closed);
         self.term(node).is_some() && open.count() > majority(self.members.len())
@@ -167,8 +171,8 @@ impl Roster {
         self.next(node, Member::Open(self.version + 1), ends)
     }
 
-    /// The next roster after a region's only replica has lost data and votes again. Its earlier logs end at `ends`, and
-    /// its writes within the gap may be lost.
+    /// The next roster after a region's only replica has lost data and votes again. Its earlier logs end at `ends`, and its writes within
+    /// the time range `gap` may be lost.
     #[must_use]
     pub fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
         let mut next = self.opening(node, ends);
@@ -313,7 +317,7 @@ impl Acceptor {
         Ok(())
     }
 
-    /// Merges another replica's votes and fences. This replica may have cast the same votes and then lost them.
+    /// Merges another replica's votes and fences after a data loss, because this replica may have cast the same votes before the loss.
     pub fn join(&mut self, other: &Acceptor) {
         self.promised = self.promised.max(other.promised);
         let newer = |(ballot, _): &&(Ballot, Arc<Roster>)| {
@@ -329,7 +333,7 @@ impl Acceptor {
         }
     }
 
-    /// Records that a roster is chosen, which settles any accepted roster of the same or an earlier version.
+    /// Records that a roster is chosen, and discards any accepted roster of the same or an earlier version.
     pub fn learn(&mut self, chosen: &Roster) {
         if self
             .unresolved()
@@ -344,8 +348,8 @@ impl Acceptor {
         self.accepted.as_ref().map(|(_, roster)| roster.version)
     }
 
-    /// The newest roster version that is accepted or known to be chosen. A peer must know a chosen roster of at least
-    /// this version before it relies on this replica's closed timestamps.
+    /// The newest roster version that is accepted or known to be chosen. A peer must know a chosen roster of at least this version before
+    /// it relies on this replica's reports of which writes are complete.
     pub fn newest(&self, known: &Roster) -> Version {
         self.unresolved().unwrap_or(known.version)
     }

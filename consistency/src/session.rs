@@ -56,7 +56,8 @@ const STAGED: u8 = 2;
 /// The version of tokens without a stage.
 const UNSTAGED: u8 = 1;
 
-/// One clock value per region, and the latest time at which the session has seen a value expire.
+/// The writes that a session has made or seen, as one clock value per region. Also holds the latest time at which the session has seen a
+/// value expire.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context {
     /// An absent region counts as zero.
@@ -64,8 +65,8 @@ pub struct Context {
     /// A time at which the session saw that a value had expired. It is zero unless it is above every region's value. An earlier moment is
     /// redundant, because expiry is also evaluated no earlier than the newest region value.
     moment: Hlc,
-    /// The rebalancing stage. Tokens and cursors contain it, but the [`Encode`] form does not: released versions reject a record
-    /// with an additional field. A message between nodes that needs the stage must carry it in a separate field.
+    /// The rebalancing stage. Session tokens and change stream cursors contain it, but the [`Encode`] form does not: released versions
+    /// reject a record with an additional field. A message between nodes that needs the stage must carry it in a separate field.
     stage: u64,
     /// The loss mark. A node sets it in the context of a reply. Tokens contain it, but the [`Encode`] form does not.
     loss_mark: Option<Hlc>,
@@ -133,7 +134,8 @@ impl Context {
         );
     }
 
-    /// The newest rebalancing stage known to a node that served the session. A node at an earlier stage may not know all writers.
+    /// The newest rebalancing stage known to a node that served the session. A node at an earlier stage may not know all nodes that write
+    /// to a shard.
     pub fn stage(&self) -> u64 {
         self.stage
     }
@@ -470,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_keeps_its_expiry_time_until_a_region_timestamp_reaches_it_and_stays_small() {
+    fn context_keeps_its_moment_until_a_region_value_reaches_it_and_its_token_stays_small() {
         let mut context = Context::of(RegionId(0), Hlc(5));
         context.pass(Hlc(4));
         assert_eq!(context, Context::of(RegionId(0), Hlc(5)));

@@ -25,8 +25,8 @@ pub struct Tombstone {
 pub enum Step {
     /// Report whether the tombstones match the local rows, and report the position in every log.
     Agree,
-    /// Retire the rows, once the log entries up to `Collect::logged` are applied. A watermark that rejects all older ballots replaces the
-    /// rows' slots.
+    /// Retire the rows, once the log entries up to `Collect::logged` are applied. The replica drops the rows' slots, and from then on
+    /// rejects all ballots up to the highest one that those slots held.
     Retire,
     /// Remove the rows, which all replicas have retired.
     Forget,
@@ -48,8 +48,8 @@ pub struct Collect {
     pub rows: Vec<Tombstone>,
     /// The highest ballot that any replica had promised for one of the rows. Set from [`Step::Retire`] on.
     pub promised: Ballot,
-    /// The replicas that are excluded because their region was evicted. A replica that would exclude a different set of replicas does not
-    /// respond.
+    /// The replicas that are excluded because an operator has *evicted* their region, so that collection can continue while the region is
+    /// down. A replica that would exclude a different set of replicas does not respond.
     pub without: Vec<NodeId>,
     /// A position in each log. In [`Step::Agree`], it is the leader's applied position at the start of the collection. In later steps,
     /// it is the highest position that any replica had logged when all replicas agreed. The leader repeats the request to a replica

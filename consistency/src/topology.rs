@@ -21,7 +21,7 @@ pub(crate) use zones::spread;
 /// types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ValueType {
-    /// A byte string. The write with the greatest stamp wins.
+    /// A byte string. The write with the highest version wins.
     Register,
     /// A sum of increments and decrements.
     Counter,
@@ -81,7 +81,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// The type of a row in this keyspace, or `None` if the keyspace cannot contain the row. Never [`ValueType::Map`].
+    /// The value type of a row in this keyspace, or `None` if the keyspace cannot contain the row. Never [`ValueType::Map`].
     pub fn holds(&self, row: &Row) -> Option<ValueType> {
         match self.value_type {
             _ if row.is_internal() => Some(ValueType::Register),
@@ -114,9 +114,9 @@ pub struct Topology {
     /// Nodes that have left or are leaving, with their regions. Rows and logs still refer to these nodes by number, so a node number
     /// always belongs to the same region.
     ///
-    /// From format 3 on, a later topology may give such a number to a new node. The node that proposes that topology must ensure that the
-    /// former node was not force-removed, that every member knows a configuration without the former node, and that the former node can
-    /// no longer connect.
+    /// From stored format 3 on, a later topology may give such a number to a new node. The node that proposes that topology must ensure
+    /// that the former node was not force-removed, that every member knows a configuration without the former node, and that the former
+    /// node can no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
     /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,

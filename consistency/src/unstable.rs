@@ -1,5 +1,5 @@
-//! The interface between the core and the other crates of Hansa. It is not covered by the compatibility promise, so its types can
-//! gain variants and fields.
+//! The interface between the *core*, which is this crate, and the other crates of Hansa. It is not covered by the compatibility promise, so
+//! its types can gain variants and fields.
 //!
 //! | File | Contents |
 //! | --- | --- |

@@ -82,13 +82,15 @@ pub struct Payload {
 /// A single writer with its own totals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Actor {
-    /// All strong operations. Their totals grow only along the row's chain of chosen values.
+    /// All strong operations together. They can share one set of totals, because consensus puts the strong operations on a row in a single
+    /// order.
     Strong,
-    /// One origin's own entries.
+    /// The eventual and session writes in the log of one origin.
     Origin(Origin),
 }
 
-/// The ID of a strong add: the strong version that it created, its ballot and its index in the batch.
+/// The ID of an add by a strong operation: the strong version that it created, its ballot, and its index among the operations that were
+/// proposed under that ballot.
 pub type StrongDot = (u32, Ballot, u16);
 
 /// One element of a set.
@@ -100,7 +102,7 @@ pub struct Element {
     strong_add: Option<StrongDot>,
     /// The highest removed add of each origin.
     removed: VClock<Origin>,
-    /// The highest removed strong version.
+    /// The highest strong version of a strong add that was removed.
     removed_strong: u32,
     /// When the live adds expire.
     expiries: AddExpiries,
@@ -109,7 +111,7 @@ pub struct Element {
 /// The state of one row, or a change of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
-    /// A register or a bundle.
+    /// A register, or a *bundle*: several registers that are stored as one value.
     Register(LWWReg<Payload, Stamp>),
     /// A counter.
     Counter(Counter),
@@ -241,8 +243,8 @@ impl State {
         }
     }
 
-    /// The version as clients see it: for a register its stamp in order-preserving bytes, for
-    /// other types a digest of the state. Equal states have equal etags.
+    /// The version as clients see it. For a register, it is the `Stamp` of the winning write, encoded so that the bytes sort in the same
+    /// order. For other types, it is a digest of the state. Equal states have equal etags.
     pub fn etag(&self) -> Bytes {
         match self {
             State::Register(register) => shared_copy(&register.marker.ordered_bytes()),
@@ -277,7 +279,8 @@ impl State {
         }
     }
 
-    /// The etag that a read returns. For siblings, it includes the context that the reader passes to its next write.
+    /// The etag that a read returns. For siblings, it also identifies the values that were read, so that the reader's next write can
+    /// replace them.
     pub fn etag_of_read(&self, at: Hlc) -> Bytes {
         match self {
             State::Siblings(siblings) => siblings.etag_of_read(),
@@ -294,7 +297,8 @@ impl State {
     }
 
     /// A digest of the canonical encoding. It omits a set element's removed adds, and a counter's updates that expired before its current
-    /// updates began (see `value/expiring/counter.rs`). A replica that has collected the row's tombstone no longer has them.
+    /// updates began (see `value/expiring/counter.rs`). A replica that has collected the row's tombstone no longer has those parts, and
+    /// must still get the same digest.
     pub fn digest(&self) -> u128 {
         let live = match self {
             State::Element(element) => State::Element(element.live()).to_record(),
@@ -402,14 +406,14 @@ fn join<A: Ord + Clone + std::fmt::Debug>(mine: &mut VClock<A>, theirs: &VClock<
 }
 
 impl Element {
-    /// An add by a log entry.
+    /// Creates the change for an add by the log entry `dot`.
     pub fn added(dot: Dot) -> Element {
         let mut element = Element::default();
         raise(&mut element.adds, dot.origin, dot.seq);
         element
     }
 
-    /// An add by a strong operation.
+    /// Creates the change for an add by a strong operation.
     pub fn strongly_added(dot: StrongDot) -> Element {
         Element {
             strong_add: Some(dot),

@@ -1,4 +1,7 @@
 //! The entries that this node has logged in one shard, but that its region has not committed yet.
+//!
+//! An entry is *committed* once a majority of the shard's replicas in this region has stored it. A node can have several logs in a shard,
+//! each identified by an `Origin`.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +25,7 @@ pub(crate) struct OwnEntry {
 /// The log and number of an entry.
 type EntryName = (Origin, Seq);
 
-/// An entry, and the position of one of its changes.
+/// Identifies one change: the entry that contains it, and its index in that entry's list of changes.
 type ChangeName = (EntryName, usize);
 
 /// The uncommitted entries of one shard. Each log grows at its end, and loses entries only at its start.

@@ -4,6 +4,10 @@
 //! A *run* is the lifetime of one process of a node, and is identified by a start number. A peer acknowledges a
 //! heartbeat by *echoing* its number. A *push* sends new log entries unasked, and a *pull* requests missing ones. A
 //! *roster* records which replicas of a region may write in stored format 1 (`roster.rs`).
+//!
+//! The *store sequence* is a counter that increases as a node writes. In the *startup check*, a node asks its peers for the highest store
+//! sequence that they have seen from it, and so detects whether it has lost data. A node's *incarnation* is a random number that changes
+//! when the node may have lost data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -45,17 +49,18 @@ pub(crate) struct LaggingShard {
     pub(crate) stated: BTreeMap<Origin, Seq>,
     /// The roster version of the peer's region that this node must know before it relies on the announced positions.
     pub(crate) roster: Version,
-    /// The closed timestamp from before the announcement.
+    /// The peer's closed timestamp from before it announced the missing entries. It applies to this shard until they arrive.
     pub(crate) known: PeerClosedTimestamp,
 }
 
-/// Tracks which of this node's log positions a peer has received. The peer confirms a heartbeat by *echoing* its number.
+/// Tracks which of this node's log positions a peer has received. A heartbeat lists the positions of the logs that have changed. It is
+/// *partial* if that list is too long and continues in later heartbeats.
 #[derive(Clone, Copy, Debug)]
 struct StatementProgress {
-    /// The peer has received the positions of all shards before this cursor.
+    /// Heartbeats list the shards in the order of their last change. The peer has received the positions of all shards before this cursor.
     upto: StatementCursor,
-    /// The number of the first partial heartbeat that the peer has not echoed, and the cursor at which its list ended. An echo of that
-    /// heartbeat or of a later partial heartbeat confirms the cursor.
+    /// The number of the first partial heartbeat that the peer has not echoed, and the cursor at which that heartbeat's list ended. An echo
+    /// of that heartbeat or of a later partial heartbeat confirms the cursor.
     part: Option<(u64, StatementCursor)>,
     /// The newest partial heartbeat, which listed only some of the changed logs.
     newest_part: u64,
@@ -139,7 +144,7 @@ pub(crate) struct Peer {
     pub(crate) fence: u64,
     /// The highest store sequence seen in the peer's earlier runs.
     pub(crate) seen_before: u64,
-    /// The highest store sequence seen in any run, and whether that value is stored.
+    /// The highest store sequence seen in any run of the peer. `seen_stored` is whether this node has written that value to its own store.
     pub(crate) seen_sequence: u64,
     pub(crate) seen_stored: bool,
     /// Whether the peer has reported its store sequence in its current run.
@@ -154,7 +159,8 @@ pub(crate) struct Peer {
     pub(crate) answered_lost: bool,
     /// Whether the peer, although it has lost data, still remembers its region's decisions about where logs end.
     pub(crate) remembers: bool,
-    /// Whether the peer has merged its late writes from its region's last eviction.
+    /// Whether the peer has merged its *late writes* back into the cluster. These are the writes that no other region had received when the
+    /// peer's region was last evicted.
     pub(crate) merged: bool,
     /// The evicted nodes whose entries have reached all replicas, according to the peer's last heartbeat
     /// (`membership/rejoin/stores/settled.rs`).
@@ -190,7 +196,8 @@ pub(crate) struct Peer {
     early: BTreeMap<u64, Hlc>,
     pub(crate) known: PeerClosedTimestamp,
     pub(crate) behind: BTreeMap<ShardId, LaggingShard>,
-    /// The number of consecutive strong writes that were delegated through this peer and timed out (`strong/delegation.rs`).
+    /// The number of consecutive strong writes that timed out after this node had *delegated* them, that is, sent them to be executed along
+    /// a route through this peer (`strong/delegation.rs`).
     pub(crate) missed: u8,
     /// The time until which no strong write is delegated through the peer.
     pub(crate) avoided_until: Duration,
@@ -199,7 +206,7 @@ pub(crate) struct Peer {
     pub(crate) exchange_at: Duration,
     /// The digests of the version vectors of the shared shards, one per group of shards.
     pub(crate) digests: [u64; EXCHANGE_GROUPS],
-    /// Shards whose local logs have changed since both nodes last had equal digests.
+    /// The shards whose logs on this node have changed since this node and the peer last had equal digests.
     pub(crate) not_agreed: BTreeSet<ShardId>,
     pulls: BTreeMap<ShardId, Pull>,
     /// The number of pulls sent so far.
@@ -284,7 +291,7 @@ impl Peer {
         self.shared = shared;
     }
 
-    /// Records a delegation that timed out. Returns whether delegations now avoid this peer.
+    /// Records that a strong write timed out on a route through this peer. Returns whether later strong writes now avoid this peer.
     pub(crate) fn miss(&mut self, now: Duration) -> bool {
         self.missed = self.missed.saturating_add(1);
         let shunned = self.missed >= DELEGATE_MISSES_MAX;
@@ -294,7 +301,7 @@ impl Peer {
         shunned
     }
 
-    /// Records that the peer answered a delegation, even if the answer was late.
+    /// Records that the peer responded to a strong write that was routed through it, even if the response was late.
     pub(crate) fn answers(&mut self) {
         self.missed = 0;
         self.avoided_until = Duration::ZERO;
@@ -334,7 +341,7 @@ impl Peer {
         }
     }
 
-    /// Merges another node's record of this peer. Returns whether the local record changed.
+    /// Merges the start numbers and store sequences that another node has seen from this peer. Returns whether the local record changed.
     pub(crate) fn merge_seen(&mut self, told: Seen) -> bool {
         let before = self.seen();
         if told.start > self.start {
@@ -482,7 +489,8 @@ impl Peer {
         }
     }
 
-    /// Skips a push number, so that the peer sees a gap where entries were omitted.
+    /// Skips a push number. The gap shows the peer that entries were omitted, so the peer does not advance this node's closed timestamp
+    /// until the next heartbeat.
     pub(crate) fn skip_push(&mut self) {
         self.pushed += 1;
     }
@@ -530,8 +538,8 @@ impl Peer {
         if !same_start(ping, self.pinged) {
             return None;
         }
-        // An echo that goes backward means that the peer read a delayed heartbeat after a reconnection. The peer
-        // ignores heartbeats that list only the changes since a later heartbeat, so list all logs again.
+        // An echo with a lower number than the previous echo means that the peer read a delayed heartbeat after a reconnection. The peer
+        // would now ignore a heartbeat that lists only the changes since a newer heartbeat, so list all logs again.
         if ping < self.echoed {
             self.forget_echo();
         }
@@ -660,18 +668,18 @@ impl Peer {
     }
 }
 
-/// The number of low bits that serve as a counter in a round, job or heartbeat number. They allow a million numbers per
-/// second for twelve days. The upper 24 bits identify the node's run.
+/// The number of low bits that serve as a counter in the numbers that identify this node's requests to peers (*rounds*), client requests
+/// (*jobs*) and heartbeats. They allow a million numbers per second for twelve days. The upper 24 bits identify the node's run.
 const NUMBER_BITS: u32 = 40;
 
-/// The first round, job and heartbeat number of a run, chosen so that a reply to an earlier run does not match a current request. The low
-/// 24 bits of a start number are effectively random, so two runs collide with a probability of 1 in 16 million.
+/// The first number that a run uses for its requests and heartbeats, chosen so that a reply to an earlier run does not match a current
+/// request. The low 24 bits of a start number are effectively random, so two runs collide with a probability of 1 in 16 million.
 pub(crate) fn first_number(start: u64) -> u64 {
     // The shift discards the high bits of the start number.
     start << NUMBER_BITS
 }
 
-/// Whether two round, job or heartbeat numbers belong to the same run.
+/// Whether two request or heartbeat numbers belong to the same run.
 fn same_start(one: u64, other: u64) -> bool {
     one >> NUMBER_BITS == other >> NUMBER_BITS
 }

@@ -1,5 +1,7 @@
 //! Requests in progress, called *jobs*. A job records the requester, the deadline and the stage that the request has
 //! reached.
+//!
+//! A *step* is the handling of one event. A request's *session token* records the writes that its client has made or seen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub(crate) enum Requester {
 pub(crate) enum JobStage {
     /// Nothing has been written or sent to another node.
     Clean,
-    /// The job is waiting for the writes in its session token.
+    /// The job is waiting until this replica has applied the writes that its session token requires.
     Session,
     /// The request may have taken effect.
     Begun,
@@ -60,9 +62,10 @@ pub(crate) struct Job {
     pub(crate) entry: Option<Dot>,
     /// The time at which the request is forwarded if it has not been served here.
     pub(crate) forward_at: Option<Duration>,
-    /// The rebalancing stage in the request's session token.
+    /// The newest rebalancing stage that the request's session has seen, from its session token.
     pub(crate) token_stage: u64,
-    /// The end of the newest data loss against which the request's session token was checked (`sessions/losses.rs`).
+    /// From the request's session token: the end of the newest time range of lost writes against which the session has already been checked
+    /// (`sessions/losses.rs`).
     pub(crate) loss_mark: Option<Hlc>,
     /// Whether the job's deadline timer is set, and its client can cancel it.
     is_watched: bool,
@@ -76,7 +79,8 @@ impl Replica {
         id
     }
 
-    /// Opens a job that will probably finish at once. The caller must call [`Replica::watch_job`] in the same step.
+    /// Opens a job without a deadline timer, for a request that will probably finish at once. The caller must call [`Replica::watch_job`]
+    /// in the same step.
     pub(crate) fn open_unwatched_job(
         &mut self,
         requester: Requester,

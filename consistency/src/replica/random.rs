@@ -1,5 +1,5 @@
-//! A small random number generator for jitter and incarnations (`SplitMix64`, Steele et al. 2014). Its output is
-//! predictable, so it must not be used for secrets.
+//! A small random number generator (`SplitMix64`, Steele et al. 2014) for jitter and for *incarnations*, the random numbers that identify a
+//! node as the writer of its logs. Its output is predictable, so it must not be used for secrets.
 
 use std::time::Duration;
 

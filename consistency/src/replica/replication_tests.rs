@@ -3,6 +3,9 @@
 //!
 //! `replication_tests/forwarding.rs` covers forwarded requests, and `replication_tests/large_sets.rs` covers the cost
 //! of changing a large set. `replication_tests/costs.rs` counts the work of a put.
+//!
+//! A *push* sends new log entries unasked, and a *pull* requests missing entries. A peer's *closed timestamp* is the time up to which this
+//! replica has all of that peer's writes. A *neighbour* is another replica in the same region.
 
 mod costs;
 mod forwarding;
@@ -72,7 +75,7 @@ struct Fixture {
     replies: BTreeMap<OpId, Result<Reply, Refusal>>,
     next_op: u64,
     pings: u64,
-    /// The bytes of keys and values that were written to each family.
+    /// The bytes of keys and values that were written to each column family.
     written: BTreeMap<Family, usize>,
     /// Whether `feed` sends `Event::EndBatch` after each event.
     ends_batches: bool,
@@ -167,12 +170,12 @@ impl Fixture {
         self.sent.clear();
     }
 
-    /// Lets writes proceed without the peers' answers to the startup check.
+    /// Lets writes proceed although the peers have not confirmed that this node's store has lost no data.
     fn expect_no_answers(&mut self) {
         self.replica.membership.expect_no_answers();
     }
 
-    /// Delivers a peer's answer that it has seen no earlier run of this node.
+    /// Delivers a peer's confirmation that this node's store has lost no data.
     fn confirm_store(&mut self, from: u16) {
         let answer = Message::StartAnswer {
             seen: 0,
@@ -351,7 +354,7 @@ fn row(shards: u16, number: u32) -> Row {
     Row::new(KeyspaceId(0), shards, &number.to_be_bytes(), b"", None).unwrap()
 }
 
-/// Rows of different shards.
+/// Returns `count` rows, each in a different shard.
 fn rows(shards: u16, count: usize) -> Vec<Row> {
     let mut found: BTreeMap<ShardId, Row> = BTreeMap::new();
     for number in 0.. {
@@ -507,8 +510,8 @@ fn pull_reply_extends_the_timeout_of_later_pulls_only() {
     let second = row(1).unwrap();
     bench.receive(1, entries(second, vec![run(second, 1, 1, 1)], false));
     bench.wait(900);
-    // The third pull's timeout restarted, so it still counts as in flight. The first pull's reply was overtaken by the second, so it counts
-    // as lost, and only that shard is pulled from node 2.
+    // The reply to the second pull restarted the timeout of the third pull, which therefore still counts as in flight. The first pull was
+    // sent before the second and has no reply, so it counts as lost. Only the first pull's shard is pulled from node 2.
     bench.receive(2, ahead(&rows, 1));
     assert_eq!(bench.pulls_to(2), [asked[0]]);
 }

@@ -79,7 +79,7 @@ pub(crate) fn unwritable(error: Unwritable) -> Refusal {
     Refusal::not_applied(reason, error.to_string())
 }
 
-/// The error for a write that would make a bundle too large.
+/// The error for a write that would exceed the size limit of a *bundle*, a group of registers that is stored as one row.
 pub(crate) fn bundle_full() -> Refusal {
     let message = format!(
         "the names and values in this bundle would exceed the limit of {BUNDLE_BYTES_MAX} bytes; delete some registers \

@@ -1,5 +1,5 @@
-//! Reads and merges the rows of the eventual view, and updates the bookkeeping when a log entry, a shard transfer or a
-//! repair changes a row.
+//! Reads and merges the rows of the *eventual view*, the state that results from the log entries that this replica has applied. Also
+//! updates the bookkeeping when a log entry, a shard transfer or a repair changes a row.
 //!
 //! Tombstone collection first marks a tombstone as *retired* on all replicas, and then removes it
 //! (`maintenance/tombstones.rs`). A replica's `retired` watermark is the time up to which it has retired tombstones,
@@ -62,7 +62,7 @@ impl Replica {
         let joined = match before.clone() {
             // Keep the local row: it was written after the sender's watermark, so it wins over the sender's retired tombstone.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
-            // Keep the local retired tombstone. A write after it would have a later timestamp, and the sender's row does not. The sender
+            // Keep the local retired tombstone. The sender's row has no later timestamp, so it was not written after the delete. The sender
             // therefore has either the same tombstone, not yet retired, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {

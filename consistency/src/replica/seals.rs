@@ -1,5 +1,6 @@
-//! The acceptor state for the seals of one shard: the promised and accepted ballots for each writer in this node's
-//! region. `membership/seal.rs` explains the protocol.
+//! The acceptor state for the seals of one shard: the promised and accepted ballots for each writer in this node's region. A *seal* is a
+//! Paxos decision of a region's replicas about where one writer's logs end. A writer appends entries in a *term*, a ballot under which it
+//! has sealed its own logs. `membership/seal.rs` explains the protocol.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(crate) struct Seal {
     pub(crate) term: Ballot,
     /// The rebalancing stage in which this node learned that a seal was chosen. For a peer's logs, the field is set only if a node other
     /// than that peer proposed the seal, and is cleared when this node promises the peer a new term. While it is set, this node *vouches*
-    /// for the peer (`sessions/vouching.rs`).
+    /// for the peer: its heartbeats state that the peer has written nothing beyond the seal (`sessions/vouching.rs`).
     pub(crate) chosen_in: Option<u64>,
 }
 
@@ -67,14 +68,16 @@ impl Seals {
         self.0.get(&writer).copied().unwrap_or_default()
     }
 
-    /// The writers for which this node vouches.
+    /// The other writers for which this node *vouches*: its heartbeats state that they have written nothing beyond their seals
+    /// (`sessions/vouching.rs`).
     pub(crate) fn vouched_by(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         let vouches = move |it: &(&NodeId, &Seal)| *it.0 != me && it.1.chosen_in.is_some();
         self.0.iter().filter(vouches).map(|it| *it.0)
     }
 }
 
-/// The proposer ID that a node uses for seals. Heartbeats also use it to name a writer that they vouch for. No log has this origin.
+/// The proposer ID in the ballots with which `node` seals logs. No log has this ID as its `Origin`, so a heartbeat also lists it as a
+/// marker that `node` has written nothing beyond its seal.
 pub(crate) fn sealer(node: NodeId) -> Origin {
     Origin {
         node,

@@ -2,6 +2,9 @@
 //!
 //! If the peer later restarts with an older or empty store, this record reveals the loss
 //! (`membership/rejoin/start.rs`).
+//!
+//! The record holds the peer's *store sequence*, a counter that increases as the peer writes, and its *start number*, which increases with
+//! each restart.
 
 use crate::key::NodeId;
 use crate::layout;
@@ -26,7 +29,8 @@ impl Replica {
         }
     }
 
-    /// Stores the store sequences seen from all peers. This must be durable no later than any log entry that relies on their votes.
+    /// Stores the store sequences seen from all peers. These records must be durable no later than any log entry that relies on a vote of
+    /// those peers.
     pub(crate) fn store_all_seen(&mut self, turn: &mut Turn<'_>) {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {

@@ -98,7 +98,8 @@ pub(super) struct Sessions {
     forwarded: BTreeMap<JobId, NodeId>,
     /// Whether this node rejects forwarded requests because it is shutting down.
     is_shutting_down: bool,
-    /// The nodes that stopped being peers when a rebalancing was rolled back. They are kept until the next rebalancing.
+    /// The nodes that stopped being peers when a rebalancing was rolled back. They are kept until the next rebalancing, so that forwarded
+    /// requests to and from them can finish (`sessions/leaving.rs`).
     rolled_back_peers: BTreeMap<NodeId, Peer>,
     closed_timestamps: heartbeat::ClosedTimestamps,
     vouched: vouching::VouchedTimestamps,
@@ -133,7 +134,7 @@ impl Sessions {
         self.waiting.len()
     }
 
-    /// Removes the state of a finished job.
+    /// Stops tracking a finished request as waiting or forwarded.
     pub(super) fn forget(&mut self, shard: ShardId, id: JobId) {
         self.forwarded.remove(&id);
         self.waiting.remove(shard, id);

@@ -5,6 +5,10 @@
 //! *roster* records which replicas of a region may write, and where closed logs end (`roster.rs`). *Seals* replace
 //! rosters from stored format 2 on (`membership/seal.rs`). Tombstone collection first *retires* a tombstone on all
 //! replicas, and then removes it (`maintenance/tombstones.rs`).
+//!
+//! An *origin* identifies a log by its only writer: a node and a random number that changes when the node may have lost data. A seal is a
+//! decision of a region's replicas about where one writer's logs end. A writer's *closed timestamp* is the time up to which this node has
+//! all of its entries. A *push* sends new entries unasked, and a *pull* requests missing entries.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::RangeInclusive;
@@ -143,7 +147,7 @@ impl Uncommitted {
     }
 }
 
-/// The upper bounds that replace a shard's collected tombstones and slots.
+/// Upper bounds of the timestamps and ballots in the tombstones and slots that were garbage-collected in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Watermarks {
     /// The upper bound of the ballots and request IDs in the slots that were dropped.
@@ -172,7 +176,8 @@ pub(crate) struct RowCopy {
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     pub(crate) placement: Arc<Placement>,
-    /// The shard epoch, which every vote carries.
+    /// A number that changes when a replica recovers lost votes. Every vote carries it, and votes from different epochs never count
+    /// together.
     pub(crate) epoch: ShardEpoch,
     pub(crate) logs: BTreeMap<Origin, LogState>,
     /// This node's entries that are logged but not yet committed in the region.
@@ -200,7 +205,7 @@ pub(crate) struct Shard {
     pub(crate) rosters: Vec<Arc<Roster>>,
     /// The final position of each log that a roster has ended.
     pub(crate) ends: BTreeMap<Origin, Seq>,
-    /// The upper bounds that replace collected tombstones and slots.
+    /// Upper bounds of the timestamps and ballots in the tombstones and slots that were garbage-collected.
     pub(crate) watermarks: Watermarks,
     /// The earliest time at which one of the rows is deleted or expires, or `None` if there is no such row.
     pub(crate) deleted: Option<Hlc>,
@@ -306,7 +311,7 @@ impl Shard {
             }
     }
 
-    /// Whether this node has all entries that a writer announced, and knows the roster that they depend on.
+    /// Whether this node has all entries that a writer announced, and knows the roster version that the announcement depends on.
     pub(crate) fn reaches(&self, node: NodeId, behind: &LaggingShard) -> bool {
         let known = self.knows_roster(node, behind.roster);
         let mut stated = behind.stated.iter();
@@ -353,7 +358,8 @@ impl Shard {
         self.roster_of(node).is_some() || self.placement.sets_near(node).is_some_and(has_changed)
     }
 
-    /// Whether any replica may vouch for a writer of this shard.
+    /// Whether any replica may currently *vouch* for a writer of this shard, that is, state that the writer has written nothing since its
+    /// seal.
     pub(crate) fn may_have_vouched_writers(&self) -> bool {
         !self.vouched.is_empty() || !self.seals.0.is_empty()
     }

@@ -28,13 +28,13 @@ pub struct PeerStatus {
     pub reachable: bool,
     /// Whether the peer votes.
     pub votes: bool,
-    /// Whether the peer has lost data and awaits readmission.
+    /// Whether the peer has lost data, and must recover it before it votes again.
     pub lost: bool,
-    /// Whether the peer's region was evicted, and the peer has not rebuilt its store since.
+    /// Whether an operator has evicted the peer's region after a long outage, and the peer has not rebuilt its store since.
     pub evicted: bool,
     /// Whether the clocks of the peer and this node are too far apart.
     pub clock_disputed: bool,
-    /// The measured round-trip time, or `None` before the first echo.
+    /// The measured round-trip time, or `None` until the peer has acknowledged a heartbeat.
     pub round_trip: Option<Duration>,
     /// How far this node may be behind the peer. In every shared shard, it has applied all of the peer's writes that
     /// are older than this. `None` if no bound is known.
@@ -50,7 +50,7 @@ pub struct Status {
     pub node: NodeId,
     /// The node's region.
     pub region: RegionId,
-    /// The start number of the current run.
+    /// The number that identifies the current run of the node's process. It increases with each restart.
     pub start: u64,
     /// The node state, which determines whether the node votes.
     pub standing: Standing,
@@ -58,7 +58,7 @@ pub struct Status {
     pub writable: bool,
     /// Whether a quorum of every shard is reachable from here.
     pub strong_available: bool,
-    /// The store sequence.
+    /// A counter that increases as the node writes. Peers remember it to detect a disk that was emptied or rolled back.
     pub store_sequence: u64,
     /// The latest value of the hybrid logical clock.
     pub hlc: Hlc,
@@ -73,7 +73,7 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// The number of shards that the node stores.
     pub shards: usize,
-    /// The number of applied log entries from all origins.
+    /// The number of log entries that the node has applied, from all writers.
     pub entries_applied: u64,
     /// The number of this node's entries that its region has not committed yet.
     pub entries_uncommitted: usize,
@@ -85,16 +85,17 @@ pub struct Status {
     pub sessions_waiting: usize,
     /// The reason why the node cannot vote yet after a data loss.
     pub obstacle: Option<Obstacle>,
-    /// The number of rows with an accepted value that is not known to be chosen.
+    /// The number of rows for which this node has accepted a Paxos value that is not known to be chosen.
     pub unsettled: usize,
-    /// The number of logs that were closed under the protocol of stored format 1 (`roster.rs`). Heartbeats list all of them, and the number
-    /// never decreases.
+    /// The number of logs whose last position was fixed by the protocol of stored format 1 (`roster.rs`). Heartbeats list all of them, and
+    /// the number never decreases.
     pub ended_logs: usize,
-    /// The newest configuration that is known to be chosen.
+    /// The newest version of the cluster configuration that this node knows to be chosen.
     pub configuration: Option<Arc<Configuration>>,
     /// Whether every node supports a stored format that has configurations.
     pub may_configure: bool,
-    /// The configuration voters that are unreachable or not voting, if too few remain to choose the next configuration.
+    /// Among the nodes that vote on the cluster configuration, those that are unreachable or not voting. Empty if enough nodes remain to
+    /// choose the next configuration.
     pub deciders_missed: Vec<NodeId>,
     /// The progress of rebalancing.
     pub moves: MoveStatus,
@@ -104,9 +105,9 @@ pub struct Status {
     pub damage: Option<String>,
     /// The progress of repair, which compares this node's rows with those of its peers.
     pub repair: RepairProgress,
-    /// How far back the change history of every keyspace is complete.
+    /// How far back the log entries that this node retains for change streams are complete in every keyspace.
     pub history: Duration,
-    /// The lag of the slowest peer that the stable timestamp waits for.
+    /// The lag of the slowest peer that holds back the *stable timestamp*, the time up to which every replica has all writes.
     pub stable_behind: Duration,
 }
 
@@ -182,8 +183,8 @@ impl Replica {
     }
 }
 
-/// Computes a digest of the eventual view of one shard. Replicas that have applied the same entries, in any order, have the
-/// same digest. It is a sum over the rows, so it can be computed in parts.
+/// Computes a digest of the stored rows of one shard. Replicas that have applied the same entries, in any order, have the same digest. It
+/// is a sum over the rows, so it can be computed in parts.
 ///
 /// # Errors
 /// [`Damaged`] if a row is damaged.

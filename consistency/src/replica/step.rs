@@ -1,5 +1,8 @@
-//! The working state of one step: the time, the view of the store, and the writes, effects and internal events produced
-//! so far.
+//! The working state of one *step*, in which a replica handles one event: the time, the view of the store, and the writes, effects and
+//! internal events produced so far.
+//!
+//! An *effect* is an output for the replica's caller, such as a message or a reply. An *internal event* is a notification from one
+//! subsystem of the replica to another, and is handled within the same step.
 
 mod writes;
 
@@ -229,7 +232,7 @@ impl<'a> Turn<'a> {
         self.queued.push(effect);
     }
 
-    /// Queues an internal event for a higher subsystem.
+    /// Queues an internal event, which is handled later in this step (`internal_events.rs`).
     pub(crate) fn emit(&mut self, event: InternalEvent) {
         self.internal_events.insert(event);
     }
@@ -250,7 +253,7 @@ impl<'a> Turn<'a> {
         self.counted = true;
     }
 
-    /// Marks every reply of this step as waiting for durable writes.
+    /// Marks every reply that this step has queued so far, so that it is sent only after the step's writes are durable.
     pub(crate) fn make_replies_wait(&mut self) {
         for effect in &mut self.queued {
             if let Effect::Reply { waits, .. } = effect {

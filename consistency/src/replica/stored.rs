@@ -60,7 +60,8 @@ pub(crate) fn read_page(
         return Ok((Vec::new(), false));
     };
     let (mut records, mut more): (Vec<(Bytes, Bytes)>, _) = (Vec::new(), false);
-    // The index at which the last partition key begins, and the extra bytes that may be used to complete it.
+    // `key_from` is the index of the first record of the last partition key. `spare` is the number of bytes by which the page may exceed
+    // `room` to complete that partition key.
     let (mut key_from, mut spare) = (0, room);
     turn.scan(family, &from, &to, &mut |key, value| {
         let bytes = key.len() + value.len();
@@ -73,7 +74,7 @@ pub(crate) fn read_page(
             let within = whole && key_from < records.len();
             if !within || bytes > spare {
                 more = true;
-                // Move the incomplete partition key to the next page, unless it already fills this one.
+                // Leave the records of the incomplete partition key for the next page, unless they are the only records in this page.
                 if within && key_from > 0 {
                     records.truncate(key_from);
                 }

@@ -16,8 +16,8 @@
 //!
 //! # The path of a request
 //!
-//! `serve_strong` rejects the request if no quorum is reachable, and waits until the replica covers the session token.
-//! A read then queries the acceptors. A write joins the row's queue, from which the coordinator forms a batch.
+//! `serve_strong` rejects the request if no quorum is reachable, and waits until the replica has applied all writes that the request's
+//! session has seen. A read then queries the acceptors. A write joins the row's queue, from which the coordinator forms a batch.
 //! `begin_attempt` takes the first of these paths that applies:
 //!
 //! | Path | Condition | Round trips between regions |
@@ -49,8 +49,9 @@
 //!
 //! # Invariants
 //!
-//! * An acceptance is durable before it leaves the node or a reply depends on it. A promise leaves the node only if its record or
-//!   a higher clock bound is durable. A node that may have lost votes does not vote.
+//! * An acceptance is durable before it leaves the node or a reply depends on it. A promise leaves the node only if its record is durable,
+//!   or if a durable upper bound of the node's clock is above its ballot (`dependencies.rs`). A node that may have lost votes does not
+//!   vote.
 //! * Votes from different shard epochs never count together.
 //! * A coordinator proposes one batch of its own per row at a time. Further batches can be in progress at the row's
 //!   owner.
@@ -105,10 +106,10 @@ pub(super) struct StrongState {
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,
     unsettled: recovery::Unsettled,
-    /// The writes that messages must wait for.
+    /// Tracks the writes that must be durable before each Paxos message may be sent.
     dependencies: dependencies::Dependencies,
     tables: stored::StoredTables,
-    /// Promises that were sent without being stored. Only mutants make such promises.
+    /// Promises that were sent without being stored. Only mutants, the deliberate bugs that tests enable, make such promises.
     #[cfg(feature = "mutants")]
     unwritten: BTreeMap<Row, Ballot>,
 }

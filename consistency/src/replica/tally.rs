@@ -2,6 +2,9 @@
 //!
 //! They are updated incrementally for the shards that change, so the cost depends on the number of shards that are
 //! written, not on the number that the node stores.
+//!
+//! A *placement* is the assignment of a shard's replicas to nodes. Heartbeats list the last position of each log that this node writes, so
+//! that peers can detect missing entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
@@ -207,7 +210,8 @@ impl Replica {
         self.tally.applied = self.tally.applied.wrapping_sub(before.applied) + now.applied;
         for node in held.holders().nodes() {
             if let Some(peer) = self.peers.get_mut(&node) {
-                // A sum does not depend on the order of the shards, so both nodes get the same digest.
+                // A sum does not depend on the order in which the shards change, so this node and the peer get the same digest for the same
+                // log positions.
                 let group = &mut peer.digests[group_of(shard)];
                 *group = group.wrapping_sub(before.digest).wrapping_add(now.digest);
                 if self.rules.broken(Mutant::GroupDigestOfOneShard) {
@@ -286,15 +290,15 @@ impl Replica {
     }
 }
 
-/// Whether heartbeats must list a shard, because this node has logs in it or vouches for one of its unresponsive writers
-/// (`sessions/vouching.rs`).
+/// Whether heartbeats must list a shard. They must if this node has logs in the shard, or if it *vouches* for an unresponsive writer of the
+/// shard: it states that the writer has written nothing more (`sessions/vouching.rs`).
 fn is_stated(held: &Shard, me: NodeId) -> bool {
     held.logs_of(me).next().is_some() || held.seals.vouched_by(me).next().is_some()
 }
 
-/// The heartbeat items with which this node vouches for a shard's unresponsive writers (`sessions/vouching.rs`). The receiver discards
-/// earlier vouching only in the shards that a heartbeat lists. If the heartbeat lists only changes (`is_change`) and this node has no log
-/// in the shard, a placeholder item therefore lists the shard.
+/// The heartbeat items with which this node *vouches* for a shard's unresponsive writers: it states where their logs end, and that they
+/// have written nothing more (`sessions/vouching.rs`). The receiver discards earlier vouching only in the shards that a heartbeat lists. If
+/// the heartbeat lists only changes (`is_change`) and this node has no log in the shard, a placeholder item therefore lists the shard.
 fn vouching(held: &Shard, me: NodeId, is_change: bool) -> impl Iterator<Item = (Origin, Seq)> + '_ {
     let is_unnamed = is_change && !held.seals.0.is_empty() && held.logs_of(me).next().is_none();
     let of_writer = |writer| {
@@ -322,7 +326,7 @@ fn count(shard: ShardId, held: &Shard, rules: Rules) -> ShardTotals {
     count
 }
 
-/// The anti-entropy group of a shard. An exchange compares one digest per group.
+/// The anti-entropy group of a shard. Two nodes compare one digest per group to find the shards in which their log positions differ.
 pub(crate) fn group_of(shard: ShardId) -> usize {
     (usize::from(shard.keyspace.0) * 7 + usize::from(shard.index)) % EXCHANGE_GROUPS
 }

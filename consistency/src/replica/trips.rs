@@ -1,4 +1,4 @@
-//! Round-trip times to a peer, measured from the echoes of heartbeats.
+//! Round-trip times to a peer, measured from *echoes*, the peer's acknowledgements of this node's heartbeats.
 
 use std::time::Duration;
 

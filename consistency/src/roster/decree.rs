@@ -19,7 +19,7 @@ use crate::version::{Ballot, Origin, Seq};
 pub struct Tail {
     /// The shard.
     pub shard: ShardId,
-    /// The origin of the log.
+    /// The writer of the log.
     pub origin: Origin,
     /// The term of the log.
     pub term: Version,

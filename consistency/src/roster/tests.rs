@@ -1,3 +1,6 @@
+//! Tests of *rosters*, which record the replicas of a region that may write and the positions at which closed logs end. A *term* is one
+//! period in which a replica may write. An acceptor *fences* a replica by rejecting its log entries.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -72,8 +72,8 @@ pub struct RowHash {
 }
 
 impl RowHash {
-    /// The item for one state of the row. The bytes in `state` must identify the state exactly. Examples are a register's stamp
-    /// ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)) and the etag of any state.
+    /// The item for one state of the row. The bytes in `state` must identify the state exactly. Examples are the version of a register's
+    /// write ([`Stamp::ordered_bytes`](crate::version::Stamp::ordered_bytes)) and the etag of any state.
     pub fn item(self, state: &[u8]) -> Item {
         // The state's hash includes the row's hash. Otherwise, the items of all rows that one log entry wrote would change by the same
         // bits, and those changes would cancel out in a symbol's XOR sum.
@@ -174,8 +174,8 @@ impl Encode for Item {
 
 /// The endless, ascending sequence of the indexes of the symbols that contain an item.
 ///
-/// Every item is in symbol 0, and in symbol `i` with probability 1 - (i / (i + 1))^2, or about 2 / i. This matches the
-/// paper's density of 1 / (1 + i / 2), for which it shows that few symbols suffice at every length of the stream.
+/// Every item is in symbol 0, and in symbol `i` with probability 1 - (i / (i + 1))^2, or about 2 / i. This matches the density of 1 / (1 +
+/// i / 2) in the paper that `sketch.rs` cites, which shows that few symbols then suffice for a difference of any size.
 ///
 /// The next index after `i` therefore exceeds `k` with probability ((i + 1) / (k + 1))^2. That is the probability that
 /// two random numbers below 1 are both below (i + 1) / (k + 1). So the next index is (i + 1) divided by the larger
@@ -192,7 +192,7 @@ pub(super) struct SymbolIndexes {
 }
 
 impl SymbolIndexes {
-    /// Advances to the next index. The current index must be valid in a stream, and therefore far below 2^31.
+    /// Advances to the next index. The current index must be below `SKETCH_SYMBOLS_MAX`, and therefore far below 2^31.
     pub(super) fn advance(&mut self) {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let drawn = mixed(self.state);

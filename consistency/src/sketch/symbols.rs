@@ -68,7 +68,8 @@ impl Symbols {
         }
     }
 
-    /// Creates the symbols that a replica maintains with every write, for an empty set.
+    /// Creates the first `SKETCH_KEPT_SYMBOLS` symbols of the empty set. A caller can keep these symbols up to date with `add` and `remove`
+    /// as rows are written.
     pub fn kept() -> Symbols {
         Symbols::new(0..SKETCH_KEPT_SYMBOLS)
     }

@@ -4,8 +4,8 @@
 //! therefore *claim* state that a crash would lose, even if the *step* (the handling of one event) that produced it wrote nothing and
 //! read no pending write.
 //!
-//! `durability.rs` applies the classification, and explains the store sequence and the sequence file. `claim/kinds.rs` tests the
-//! classification.
+//! The *store sequence* is a counter that increases as the node writes. The *sequence file* holds a copy of it outside the store, which
+//! reveals a store that has lost its newest writes. `durability.rs` applies the classification, and `claim/kinds.rs` tests it.
 
 use crate::message::Transfer;
 use crate::request::Level;
@@ -40,7 +40,7 @@ pub(super) fn claim(message: &Message) -> Claim {
         // These messages wait for all earlier writes, unless `durability.rs` releases them sooner. It does so once the write that their
         // envelope names as their dependency is durable.
         Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Claim::Stored,
-        // A relayed message depends only on the store of its original sender.
+        // This node only passes a relayed message on, so the message depends only on the store of its original sender.
         Message::Relayed(_) => Claim::Nothing,
         Message::Append(_)
         | Message::Committed { .. }
@@ -58,8 +58,8 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::StartAsk
         | Message::StartAnswer { .. } => Claim::Stored,
         Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
-        // A node that is recovering lost data sends a new ballot and a new shard epoch in these requests, and must not reuse them after a
-        // crash.
+        // A node that is recovering lost data sends a new ballot and a new shard epoch in these requests. Both are clock values, which the
+        // node must not reuse after a crash.
         Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Claim::Clock,
         Message::History(History::Request(..)) => Claim::Nothing,
         Message::Seal(word) if !word.is_vote() => Claim::Stored,

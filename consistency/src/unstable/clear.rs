@@ -36,7 +36,7 @@ pub struct Deletion {
 #[derive(Clone, Debug)]
 pub struct Clear {
     value_type: ValueType,
-    /// The options of all requests.
+    /// The request from which every listing and deletion copies its options, such as the level and the deadline.
     template: Request,
     /// Any row under the partition key that is being cleared.
     key: Row,
@@ -56,8 +56,8 @@ pub struct Clear {
 impl Clear {
     /// Prepares to delete the rows whose storage keys start with `prefix`, which must lie within the partition key of `key`.
     ///
-    /// `template` supplies the level, the session, `ack_regions` and the deadline. Its command is ignored. In a bundle keyspace,
-    /// `key` must be the bundle's row.
+    /// `template` supplies the level, the session, `ack_regions` and the deadline. Its command is ignored. In a bundle keyspace, which
+    /// stores all registers under a partition key in one row, `key` must be that row.
     ///
     /// # Errors
     /// Fails if rows of this type cannot be deleted, or if the template has a request ID.
@@ -159,7 +159,7 @@ impl Clear {
         };
         self.next = next.filter(|_| !self.rules.broken(Mutant::ClearEndsAfterPage));
         self.summarize(listing);
-        // The listing's context makes a deletion at level session or strong wait until it observes the listed rows.
+        // The session context from the listing's reply makes a deletion at level session or strong wait until it observes the listed rows.
         let deletion = |command, rows: usize| Deletion {
             request: self.request(command, &listing.context),
             rows: rows as u64,
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_respect_both_limits_of_an_atomic_write() {
+    fn deletion_batches_respect_the_row_and_byte_limits_of_an_atomic_write() {
         let sizes = |commands| batches(commands).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(sizes(removals(250, 1)), [100, 100, 50]);
         assert_eq!(sizes(removals(100, 4096)), [85, 15]);

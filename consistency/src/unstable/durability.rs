@@ -1,4 +1,5 @@
-//! The rules that decide when a message or a reply may leave a node. The node's driver and the simulator both run them.
+//! The rules that decide when a message or a reply may leave a node. The real node and the simulator both run them, and are called *the
+//! caller* here.
 //!
 //! A *step* is the handling of one event. The caller combines the writes of several steps into one *batch* with one sync. A write that is
 //! not durable yet is *pending*. The replica in memory is ahead of the disk, so by default a message or a reply waits in the open batch,

@@ -1,5 +1,6 @@
-//! The outputs of a *step*, in which a replica handles one event. The caller (the *driver*) executes them in order, and holds back
-//! messages and replies as `durability.rs` requires. That file also explains the store sequence and the sequence file.
+//! The outputs of a *step*, in which a replica handles one event. The caller (the *driver*) executes them in order, and holds back messages
+//! and replies as `durability.rs` requires. The *store sequence* is a counter that increases as the node writes. The *sequence file* holds
+//! a copy of it outside the store, which reveals a store that has lost its newest writes.
 
 use std::time::Duration;
 
@@ -47,17 +48,17 @@ pub enum Effect {
     /// entries again. The store may drop them at any time, or keep them. The effect is repeated after every startup.
     ///
     /// A later effect for the same log replaces an earlier one. When a shard leaves the node, an effect with `upto` 0 withdraws the
-    /// permission. If the shard returns, the store must keep the change history that is copied with it.
+    /// permission. If the shard returns, the store must keep the old log entries that are copied with it for change streams.
     Dispensable {
         /// The shard.
         shard: ShardId,
-        /// The origin of the log.
+        /// The writer of the log.
         origin: Origin,
         /// The last entry that may be dropped.
         upto: Seq,
     },
-    /// The whole store is outdated, because the region was evicted. The effect is repeated with each heartbeat until
-    /// the replica is reopened.
+    /// The whole store is outdated, because an operator *evicted* this node's region: the other regions have continued to collect
+    /// tombstones without it. The effect is repeated with each heartbeat until the replica is reopened.
     ///
     /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only the records in
     /// [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old store's writes that are newer than the

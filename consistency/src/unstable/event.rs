@@ -38,8 +38,8 @@ pub enum Event {
     /// Run a background task that an earlier step returned. The effect is the same as if the task's timer had fired only now.
     Task(BackgroundTask),
     /// The caller is about to commit the writes of the recent steps as one batch. The replica returns the batch's final writes: the log
-    /// positions and the store sequence. Nearly every step changes these records, so they are written once per batch. Committing a batch
-    /// without them corrupts the store.
+    /// positions, and the *store sequence*, a counter that increases as the node writes. Nearly every step changes these records, so they
+    /// are written once per batch. Committing a batch without them corrupts the store.
     EndBatch,
     /// Reject forwarded requests from now on, so that peers send them to other replicas. Requests in progress continue, and the replica
     /// still replicates and votes.
@@ -59,19 +59,20 @@ pub enum Event {
     /// Evict a region, so that tombstone collection can continue without it. Ignored if any node of the region is
     /// responding.
     Evict(RegionId),
-    /// The late writes of an outdated store have been merged, or there were none. See
-    /// [`Effect::Outdated`](crate::unstable::Effect::Outdated).
+    /// After this node's region was evicted, the caller has merged the writes that only the node's old store had, or found that there were
+    /// none. See [`Effect::Outdated`](crate::unstable::Effect::Outdated).
     LateMerged,
     /// Every node has reported that it can read this stored format. This node's store permanently switches to the
     /// format.
     Format(u8),
-    /// Propose the next configuration version. [`Status::configuration`](crate::replica::Status::configuration) reports
-    /// the chosen version.
+    /// Propose the next version of the cluster configuration. [`Status::configuration`](crate::replica::Status::configuration) reports the
+    /// chosen version.
     Propose(Proposal),
     /// Adopt a chosen configuration. The node keeps a copy outside the store, because the store may be replaced by an
     /// empty one.
     Configuration(Arc<Configuration>),
-    /// Adopt a shard epoch. Only the simulator and tests send this event.
+    /// Adopt a *shard epoch*, the number that every vote carries and that normally changes when a replica recovers lost votes. Only the
+    /// simulator and tests send this event.
     AdoptEpoch {
         /// The shard.
         shard: ShardId,

@@ -1,7 +1,9 @@
-//! Messages that copy a shard's change history to a new replica: see `replica/membership/transfer/history.rs`.
+//! Messages that copy a shard's *change history*, the old log entries that are retained for change streams, to a new replica. See
+//! `replica/membership/transfer/history.rs`.
 //!
-//! Format 3 has no separate wire type for these messages. They are encoded as a [`Transfer`] with a round number that no other transfer
-//! uses, and their contents take the place of the storage key. Only this file knows that encoding.
+//! The peer protocol of stored format 3 has no separate wire type for these messages. They are encoded as a [`Transfer`] with a request
+//! number (*round*) that no other transfer uses. Their contents go into the field that otherwise holds the storage key at which a transfer
+//! continues. Only this file knows that encoding.
 
 use bytes::Bytes;
 

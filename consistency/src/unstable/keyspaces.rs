@@ -1,4 +1,5 @@
-//! Lists the keyspaces that a message refers to. The node uses this to keep a keyspace's data within its regions.
+//! Lists the keyspaces that a message refers to. The node uses this for its *residency check*, which keeps a keyspace's data within that
+//! keyspace's regions.
 //!
 //! The matches in this file have no wildcard, so a new message does not compile until it is classified here.
 

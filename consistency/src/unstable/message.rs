@@ -11,6 +11,9 @@
 //! or rolled back. An *origin* is the only writer of a log: one node in one *incarnation*, which changes when the node may have lost
 //! data. A *term* is a period in which a node appends to its logs under one ballot. The *strong register* is the Paxos protocol that runs
 //! the strong operations on a row.
+//!
+//! A *start number* identifies one run of a node's process. In a `Vote`, the *round* is the number of a request, which its responses
+//! repeat, and the *epoch* is a number that changes when a replica of the shard recovers lost votes.
 
 use std::sync::Arc;
 
@@ -36,8 +39,8 @@ pub struct Envelope {
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// The sender's start number, which increases with each restart. Once a peer has answered the sender's startup check, the peer
-    /// drops messages with lower start numbers.
+    /// The sender's start number, which increases with each restart. Once a peer has answered the sender's `StartAsk`, the peer drops
+    /// messages with lower start numbers.
     pub start: u64,
     /// The sender's incarnation.
     pub incarnation: u32,
@@ -127,7 +130,7 @@ pub enum Message {
         /// If the receiver's logs no longer contain all missing entries, it sends the page of rows after this storage
         /// key. `None` requests only entries, because the sender is copying rows from another peer.
         after: Option<Bytes>,
-        /// Set only if the sender has lost data. The receiver then also sends its rows if it has retired any tombstones since this
+        /// Set only if the sender has lost data. The receiver then also sends its rows if its tombstone collection has advanced beyond this
         /// time.
         retired: Option<Hlc>,
     },
@@ -256,7 +259,8 @@ pub enum Message {
     },
 
     // --- quotas
-    /// Requests part of the receiver's share of a quota. The receiver transfers it by writing a log entry.
+    /// Requests part of the receiver's *share* of a quota, the amount that the receiver may spend without contacting other nodes. The
+    /// receiver transfers it by writing a log entry.
     AskShare {
         /// The quota's row.
         row: Row,
@@ -304,7 +308,7 @@ pub enum Message {
     /// Requests a shard's votes after the sender has lost its data. Stored format 1 uses this message instead of a
     /// [`Fetch`](crate::message::Fetch).
     Readmit(Readmit),
-    /// The [`Page`](crate::message::Page) that responds to `Readmit`.
+    /// The response to `Readmit`. Stored format 1 uses this message instead of a [`Page`](crate::message::Page).
     Handover(Handover),
     /// A message was dropped because its timestamp was too far ahead of the time at this node.
     ClockRefused {
@@ -314,7 +318,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether the message is a vote. A vote may leave the node only after its store sequence is synced.
+    /// Whether the message is a *vote*: a Paxos promise or acceptance, or another report of state that its sender must never forget, such
+    /// as a heartbeat. A vote may leave the node only after its store sequence is synced.
     pub fn is_vote(&self) -> bool {
         // A batch that carries the row's state from eventual writes counts as a vote. The receiver merges that state into a strong value
         // without further checks, so the state must be durable at the sender.
@@ -361,7 +366,8 @@ impl Message {
             )
     }
 
-    /// Whether the message depends on the replicas' roles, and therefore becomes invalid when rebalancing changes them.
+    /// Whether the message depends on which replicas hold a shard and vote on it, and therefore becomes invalid when rebalancing changes
+    /// those roles.
     pub fn is_bound_to_roles(&self) -> bool {
         matches!(
             self,
@@ -442,8 +448,8 @@ impl Message {
 }
 
 impl Envelope {
-    /// Whether this message may leave now, regardless of pending writes. `synced` is the store sequence up to which the sender has
-    /// synced both its store and its sequence file.
+    /// Whether this message may leave now, regardless of pending writes. `synced` is the store sequence up to which the sender has synced
+    /// both its store and its *sequence file*, which holds a copy of the store sequence outside the store.
     pub fn may_leave_early(&self, synced: u64) -> bool {
         self.message.states_its_dependency() && self.store_sequence <= synced
     }

@@ -26,11 +26,11 @@ pub enum Reason {
     Overflow,
     /// The decrement exceeds the remaining amount of a quota.
     BelowZero,
-    /// The quota is large enough, but unreachable nodes hold the shares that are needed.
+    /// The quota is large enough, but it is divided into shares among the nodes, and unreachable nodes hold the shares that are needed.
     SharesUnreachable,
     /// The row has the maximum number of concurrent values.
     TooManySiblings,
-    /// The registers of a bundle would exceed their total size limit.
+    /// The registers of a *bundle*, which are stored together as one row, would exceed their total size limit.
     BundleFull,
     /// The compare-and-set's condition did not hold.
     ConditionFailed,
@@ -97,8 +97,8 @@ impl Reason {
         Reason::ShuttingDown,
     ];
 
-    /// Whether a [`Command::Merge`](super::Command::Merge) that failed for this reason may succeed later. The task that merges late writes
-    /// retries such a merge.
+    /// Whether a [`Command::Merge`](super::Command::Merge) that failed for this reason may succeed later. A node that returns from an
+    /// eviction uses this to decide whether to retry the merge of a write that only its old store had.
     pub fn may_pass_for_merge(self) -> bool {
         matches!(
             self,
@@ -112,8 +112,8 @@ impl Reason {
         )
     }
 
-    /// Returns the reason for an error that another node reported with this name and message. In format 3, only the message
-    /// distinguishes a lost keyspace from other damage.
+    /// Returns the reason for an error that another node reported with this name and message. In the peer protocol of stored format 3, only
+    /// the message distinguishes a lost keyspace from other damage.
     pub fn decode(name: &str, message: &str) -> Option<Reason> {
         match Reason::ALL.into_iter().find(|it| it.name() == name)? {
             Reason::Damaged if message == KEYSPACE_LOST => Some(Reason::KeyspaceLost),
@@ -164,8 +164,8 @@ pub struct Refusal {
     pub message: String,
     /// For a failed condition: the row's version at that moment.
     pub etag: Bytes,
-    /// For a failed condition, the session's context after it has observed the failure. For a lost session, the context
-    /// with which the session continues.
+    /// The writes that the session has seen. For `ConditionFailed`, this includes the version that failed the condition. For `SessionLost`,
+    /// it is the context with which the session continues.
     pub context: Context,
 }
 

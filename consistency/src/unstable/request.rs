@@ -1,4 +1,8 @@
 //! Client requests and their replies. [`crate::request`] defines their parts.
+//!
+//! A `multi` row keeps concurrent values as *siblings*. A *bundle* is the registers under one partition key, stored as one row. A *quota*
+//! is a counter that never goes below zero, of which each node holds a *share* that it can spend alone. A session's *context* records the
+//! writes that the session has made or seen.
 
 use std::time::Duration;
 
@@ -173,7 +177,7 @@ impl Scan {
     }
 }
 
-/// A request as it reaches the core.
+/// A client request, in the form in which a replica handles it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
     /// The operation.
@@ -186,7 +190,7 @@ pub struct Request {
     pub request_id: Option<RequestId>,
     /// For a retry, the node that received the first attempt and the level of that attempt.
     pub retry_of: Option<(NodeId, Level)>,
-    /// Further regions in which an eventual or session write must be durable before the reply.
+    /// The number of other regions in which an eventual or session write must be durable before the reply.
     pub ack_regions: u8,
     /// The time to live of a register's new value, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,

@@ -143,7 +143,7 @@ impl RequestIdDecoder {
     }
 }
 
-/// The strong value that a message of the strong register carries, and its row.
+/// The strong value that a Paxos message carries, and its row.
 fn strong_value_of(message: &mut Message) -> Option<(&Row, &mut Arc<StrongValue>)> {
     match message {
         Message::Promised { vote, promise, .. } => Some((&vote.row, promise.value.as_mut()?)),

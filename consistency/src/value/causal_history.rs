@@ -3,6 +3,9 @@
 //! Timestamps cannot make this distinction, because the later of two writes may or may not have seen the earlier one.
 //! Each write therefore records the write that it replaced, and that write's own history. One timestamp per node is
 //! enough, because the writes of one node are ordered.
+//!
+//! A write's *stamp* is its version. It includes a timestamp and the *strong version*, the number of strong writes to the row that the
+//! write has seen.
 
 use crate::clock::{ClockMap, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};

@@ -1,9 +1,9 @@
 //! Converts a state for another cluster, for example when a backup is restored there.
 //!
-//! Eventual writes are identified by their *origin*, the node and incarnation that made them. Origins are random and never reused, so
-//! they are valid in any cluster. The increments, adds and removes of strong operations are instead numbered along the row's *chain*, its
-//! sequence of chosen values. Each cluster starts its own chain from the beginning. If two chains were merged directly, their totals
-//! would hide each other, and a remove from one chain would cancel future adds in the other.
+//! Eventual writes are identified by their *origin*, the node and incarnation that made them. Origins are random and never reused, so they
+//! are valid in any cluster. The increments, adds and removes of strong operations are instead numbered along the row's *chain*, its
+//! sequence of chosen values. Each cluster starts its own chain from the beginning. If two chains were merged directly, a counter would
+//! keep only the larger of their two totals, and a remove from one chain would cancel future adds in the other.
 //!
 //! The conversion therefore assigns these parts to a synthetic origin that represents the chains of the source cluster.
 //! If the state returns to that cluster, the conversion is reversed, so no cluster ever stores its own synthetic
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// A counter with `strong` from strong increments and 2 from an origin.
+    /// A counter to which strong increments have added `strong`, and eventual increments have added 2.
     fn counter(strong: u64) -> State {
         let mut counter = Counter::of(Actor::Strong, (strong, 0));
         counter.merge(&Counter::of(Actor::Origin(origin(1)), (2, 0)));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_totals_add_up_across_clusters_but_merge_within_a_cluster() {
+    fn strong_increments_of_two_clusters_add_up_and_are_never_counted_twice() {
         let there = State::Counter(Counter::of(Actor::Strong, (3, 1)));
         let once = merged(there, &counter(5).moved(HOME, AWAY));
         assert_eq!(once.total(), Ok(5 + 2 + 2));

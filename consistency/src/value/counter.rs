@@ -1,8 +1,8 @@
 //! A counter that can be deleted: a PN-counter (Shapiro et al., 2011) with observed resets.
 //!
-//! An *actor* is one writer: an incarnation of a node, or all strong operations together. Each actor has two totals that only grow, one
-//! of its increments and one of its decrements. A delete records the totals that it observed as the counter's *reset*. The value is the
-//! part of the totals that lies above the reset.
+//! An *actor* is one writer: a node, or all strong operations together. A node that may have lost data continues as a new actor. Each actor
+//! has two totals that only grow, one of its increments and one of its decrements. A delete records the totals that it observed as the
+//! counter's *reset*. The value is the part of the totals that lies above the reset.
 //!
 //! Totals and resets both merge by taking the maximum for each actor. Two deletes that observed the same increment therefore
 //! cancel it once, and an increment that no delete observed survives.
@@ -162,7 +162,7 @@ impl Counter {
         i64::try_from(self.totals.sum() - deleted + self.expiring.sum()).map_err(|_| Overflow)
     }
 
-    /// Adds the totals of `other` instead of merging them. This is a deliberate bug, which only mutants call in tests.
+    /// Adds the totals of `other` instead of merging them. This is a deliberate bug, which only tests enable.
     pub fn add_totals(&mut self, other: &Counter) {
         let (Totals { up, down }, other) = (&mut self.totals, &other.totals);
         for (mine, theirs) in [(up, &other.up), (down, &other.down)] {

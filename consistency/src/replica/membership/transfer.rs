@@ -1,9 +1,8 @@
 //! Shard transfer: copies a shard from its other holders to a node that is a new replica or has lost its data.
 //!
-//! A *holder* is a node that stores the shard, and its *votes* are the values that it has accepted for strong
-//! operations. The caller lists the holders to copy from in `Fetches`. For a *move* (rebalancing), `transfer/stage.rs`
-//! makes that list. After a data loss, `rejoin/lost.rs` makes it. For each shard, the node queries one holder at a
-//! time, preferring the nearest:
+//! A *holder* is a node that stores the shard, and its *votes* are the values that it has accepted for strong operations. The caller lists
+//! the holders to copy from in `Fetches`. A *move* (rebalancing) proceeds in *stages*, and `transfer/stage.rs` makes that list for each
+//! stage. After a data loss, `rejoin/lost.rs` makes it. For each shard, the node queries one holder at a time, preferring the nearest:
 //!
 //! 1. The node sends a `Fetch`. The holder responds with a `Page` of its votes, if votes were requested. This repeats
 //!    until the last page, which also reports the holder's position in each log.
@@ -76,8 +75,8 @@ struct PendingFetch {
     /// The positions from the holder's previous response. This node needs to reach only these positions, unless the holder now reports
     /// lower ones. Otherwise an initial copy that is slower than client writes would never finish.
     held_before: Option<HeldPositions>,
-    /// The closed timestamps of the nodes that the move continues without, from the holder's last page. They become valid once this node
-    /// has the corresponding entries.
+    /// From the holder's last page: for each unreachable node that the move continues without, the time up to which the holder has all of
+    /// that node's writes. This node may rely on those times once it has the corresponding entries.
     statements: Vec<Statement>,
 }
 
@@ -148,8 +147,8 @@ impl Fetches {
 }
 
 impl Membership {
-    /// The fetches of the recovery from a data loss if one is running, otherwise those of the move's current stage. A recovering node does
-    /// no work for a stage.
+    /// The shards that this node is fetching. While the node recovers from a data loss, it fetches shards only for that recovery.
+    /// Otherwise, it fetches the shards that the move's current stage needs.
     fn fetches(&self) -> &Fetches {
         let loss = self.loss.as_ref();
         loss.map_or(&self.transfers.fetches, |it| &it.fetches)
@@ -316,7 +315,8 @@ impl Replica {
         }
     }
 
-    /// Handles a holder's page. Requests the values of the votes only if this node lacks some of them.
+    /// Handles a holder's page. The first request to a holder asks only for the ballots of the votes. If this node lacks the value for one
+    /// of those ballots, it requests the page again with the values.
     pub(super) fn on_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
         let open = self.membership.fetches().open_request(shard, from);

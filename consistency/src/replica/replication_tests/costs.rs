@@ -1,4 +1,7 @@
 //! Counts the reads, writes and encodings of eventual puts.
+//!
+//! The *store sequence* is a counter that increases as the node writes. A *step* is the handling of one event, and a *batch* is the writes
+//! of several steps that are committed together.
 
 use std::cell::Cell;
 
@@ -77,7 +80,7 @@ fn log_entry_is_encoded_once_for_the_store_and_all_replicas() {
 }
 
 #[test]
-fn log_positions_and_store_sequence_are_stored_once_per_batch_with_the_same_result() {
+fn storing_log_positions_once_per_batch_gives_the_same_store_as_storing_them_every_step() {
     let (mut plain, mut deferring) = (Fixture::new(1, 1, 32), Fixture::new(1, 1, 32));
     deferring.ends_batches = false;
     let rows = rows(32, 32);

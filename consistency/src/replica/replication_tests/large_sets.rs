@@ -7,7 +7,7 @@ fn element(number: usize) -> Row {
     Row::new(KeyspaceId(0), 1, b"set", b"", Some(element.as_bytes())).unwrap()
 }
 
-/// The bytes that one request writes to each family, and sends to peers.
+/// The bytes that one request writes to each column family, and sends to peers.
 fn cost(bench: &mut Fixture, command: Command) -> BTreeMap<&'static str, usize> {
     bench.written.clear();
     bench.sent.clear();

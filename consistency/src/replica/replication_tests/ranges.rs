@@ -158,7 +158,8 @@ fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
         bench.replies[&id].clone().unwrap_err().reason,
         Reason::NotHere
     );
-    // The session read lacks entries. It keeps waiting here, because the scan cannot be forwarded before format 3.
+    // The session has seen writes that this node lacks. The read keeps waiting here, because a descending scan cannot be forwarded until
+    // every node reads stored format 3.
     let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
     let id = bench.ask(local, Level::Session, seen, 0);
     bench.wait(1000);
@@ -171,7 +172,7 @@ fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
 }
 
 #[test]
-fn a_descending_scan_cannot_start_in_another_shard() {
+fn a_descending_scan_whose_range_spans_two_shards_is_rejected() {
     let mut bench = Fixture::new(1, 1, 2);
     let range = KeyRange::new(
         Bytes::from_static(&[0, 0, 0, 0]),

@@ -1,4 +1,5 @@
-//! Heartbeats: liveness, round-trip times and closed timestamps.
+//! Heartbeats: liveness, round-trip times and closed timestamps. A peer's *closed timestamp* for a shard is the time up to which this node
+//! has all of that peer's writes to the shard.
 //!
 //! A heartbeat lists the last sequence number that the sender has *assigned* in each log that changed. Once the
 //! receiver has applied a shard's logs up to those numbers, it has every entry that the sender wrote to the shard up to
@@ -83,8 +84,9 @@ impl Replica {
         }
         self.sessions.closed_timestamps.due =
             now + Duration::from_millis(CLOSED_TIMESTAMPS_STORE_MS);
-        // Also store the store sequences seen from all peers. Nothing else updates that record for a peer that writes only to shards that
-        // this node does not hold, and this node may be the only one that can detect that peer's data loss (`membership/rejoin/start.rs`).
+        // Also store each peer's *store sequence*, the write counter that reveals whether the peer later restarts with older data. For a
+        // peer that writes only to shards that this node does not hold, nothing else stores that counter, and this node may be the only one
+        // that can detect the peer's data loss (`membership/rejoin/start.rs`).
         if !self.rules.broken(Mutant::WitnessForgets) {
             self.store_all_seen(turn);
         }
@@ -215,8 +217,8 @@ impl Replica {
         }
     }
 
-    /// Acknowledges the heartbeat of a node whose store is outdated because its region was evicted. That node restarts with an empty store
-    /// once it learns that other nodes are voting.
+    /// Acknowledges the heartbeat of a node whose store is outdated because its region was *evicted*: the other regions have collected
+    /// tombstones without it. That node restarts with an empty store once it learns that other nodes are voting.
     pub(crate) fn answer_outdated(&mut self, turn: &Turn<'_>, from: NodeId, heartbeat: &Heartbeat) {
         let now = turn.now.monotonic;
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -265,7 +267,7 @@ impl Replica {
                 continue;
             };
             // A log becomes shorter when its uncommitted entries are removed, so a heartbeat may lower a position that was reported
-            // earlier. Accept that only from a voting node, because the store of any other node may have lost entries.
+            // earlier. Accept a lower position only from a voting node, because a node that is not voting may have lost entries.
             let may_end = heartbeat.votes && held.may_shorten(from);
             let behind = peer.behind.get_mut(shard).filter(|_| may_end);
             if let Some(stated) = behind.and_then(|b| b.stated.get_mut(origin)) {

@@ -3,8 +3,8 @@
 //! The reply to a forwarded write is lost if the link between the two nodes closes first. The write cannot be sent elsewhere then,
 //! because it may have been applied. Planned changes avoid this as follows:
 //!
-//! * The end of a rebalancing closes the links of the nodes that leave. From the stage `moved` on, no new write is
-//!   forwarded to or from such a node. No node completes that stage while it waits for the reply to an earlier write.
+//! * The end of a rebalancing closes the links of the nodes that leave. In its last stage, `moved`, no new write is forwarded to or from
+//!   such a node. No node completes that stage while it waits for the reply to an earlier write.
 //! * A rollback removes the joining nodes without waiting for any node. Their links stay open for a short time. During
 //!   that time, the other nodes finish the writes that they have received, and reject later writes as not applied.
 //! * A node that shuts down rejects forwarded requests as not applied. The forwarding node serves the request again, and forwards
@@ -87,8 +87,8 @@ impl Replica {
         }
     }
 
-    /// Called when a configuration change has removed these peers. Keeps them if a rebalancing was rolled back, so that
-    /// forwarded requests can finish. A force-removed node is never kept, because the writes that it acknowledges are lost.
+    /// Called when a configuration change has removed these peers. Keeps them if a rebalancing was rolled back, so that forwarded requests
+    /// can finish. A force-removed node is never kept, because any write that it acknowledged from now on would be lost.
     pub(crate) fn keep_rolled_back_peers(
         &mut self,
         before: &Moves,

@@ -7,9 +7,9 @@
 //! * That timestamp is past the start of the gap, and the token's loss mark is before the end of the gap. The token then
 //!   passed the gap unchecked, either at a node that did not know of the gap yet, or in a merge with a newer token.
 //!
-//! Only the node that receives a client's request sees the loss mark. It checks the mark again when it replies, because it may have
-//! learned of a gap in the meantime. That also covers forwarded requests: a node does not process a peer's reply before it has that
-//! peer's configuration.
+//! Only the node that receives a client's request sees the loss mark. It checks the mark again when it replies, because it may have learned
+//! of a gap in the meantime. That check also covers forwarded requests: the cluster configuration lists the gaps, and a node does not
+//! process a peer's reply before it has that peer's configuration version.
 //!
 //! One mark stands for all earlier gaps, because gaps enter the configuration in the order of their ends
 //! (`membership/rejoin/lost/gaps.rs`).
@@ -60,7 +60,8 @@ impl Replica {
     }
 
     /// Sets the loss mark of a reply to a client. A read fails instead if its session has an unreported loss. A write keeps its outcome,
-    /// because it may have been applied. Its reply has the old mark, so the session's next request fails. Returns whether a read failed.
+    /// because it may have been applied. The write's reply then has the old mark, so the session's next request reports the loss. Returns
+    /// whether a read failed.
     pub(crate) fn mark_losses(&self, job: &Job, result: &mut Result<Reply, Refusal>) -> bool {
         if !self.writes_format_4() && job.loss_mark.is_none() {
             return false;

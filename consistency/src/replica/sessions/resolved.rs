@@ -1,8 +1,11 @@
 //! Resolved timestamps: the time up to which this node has applied all writes from one region to a keyspace.
 //!
-//! A session waits for the closed timestamps of one shard. A resolved timestamp is the minimum of the same closed
-//! timestamps over all shards of the keyspace that this node reads. [Change streams](crate::changes) deliver changes up
-//! to the resolved timestamps.
+//! A writer's *closed timestamp* is the time up to which this node has applied all of that writer's entries in one shard. A region's
+//! resolved timestamp is the minimum of the closed timestamps of its writers over all of the keyspace's shards that this node serves to
+//! readers. [Change streams](crate::changes) deliver changes up to the resolved timestamps.
+//!
+//! The *stable timestamp* is the time up to which every replica holds all writes (`stable.rs`). A *gap* is a time range in which a region
+//! may have lost acknowledged writes. A version of a row is *chosen* once a quorum has accepted it in a strong operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,7 +79,7 @@ pub struct Resolved {
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
     pub(crate) topology: Arc<Topology>,
-    /// The replica's rules.
+    /// The replica's protocol rules. Tests use them to enable deliberate bugs.
     pub rules: Rules,
 }
 
@@ -201,7 +204,8 @@ impl Replica {
             rules: self.rules,
         };
         // Limit the times to the clock's stored upper bound, because after a restart this node may assign any later timestamp to a write. A
-        // replica that starts writing later cannot write below this limit either, because it has adopted this node's clock by then.
+        // new replica that starts writing to the shards later cannot write below this limit, because it has adopted this node's clock by
+        // then.
         let mut latest = self.clock.within_reserve();
         if self.rules.broken(Mutant::ResolvedBeyondReserve) {
             latest = self.clock.moment(now);

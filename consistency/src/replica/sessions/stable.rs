@@ -1,11 +1,12 @@
 //! The stable timestamp: the time up to which every replica of a keyspace durably holds all writes from all regions.
 //!
-//! Changes up to this time have the same order everywhere, and survive the loss of any region. Each heartbeat reports
-//! the time up to which its sender has applied all writes, as one value for all of its shards. The stable timestamp is
-//! the minimum of the replicas' reports and this node's resolved timestamps.
+//! Changes up to this time have the same order everywhere, and survive the loss of any region. Each heartbeat reports the time up to which
+//! its sender has applied all writes, as one value for all of its shards. The stable timestamp is the minimum of the replicas' reports and
+//! this node's *resolved timestamps*, the times up to which it has applied all writes from each region.
 //!
-//! An evicted region holds the stable timestamp back only until its nodes are *settled*, which means that all replicas
-//! have the same entries from them (`membership/rejoin/stores/settled.rs`).
+//! An *evicted* region is a region that an operator has excluded because it has been down for a long time. It holds the stable timestamp
+//! back only until its nodes are *settled*, which means that all replicas have the same entries from them
+//! (`membership/rejoin/stores/settled.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

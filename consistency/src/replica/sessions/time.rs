@@ -1,8 +1,7 @@
 //! Selects the time that a node uses: its wall clock, unless that was set back or a majority of regions contradicts it.
 //!
-//! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node that uses a future time
-//! for a single step is therefore shut out until that time arrives, unless all other nodes follow it. These rules
-//! prevent that:
+//! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node that uses a future time for a single *step*,
+//! the handling of one event, is therefore shut out until that time arrives, unless all other nodes follow it. These rules prevent that:
 //!
 //! * The *agreed time* is the latest time that the clocks of a majority of regions have shown. Nodes store it and send
 //!   it to each other, so one node's observation counts for all. If clocks are set back, the agreed time keeps
@@ -42,7 +41,7 @@ type Offset = i64;
 /// The largest difference between two clocks at which neither counts as wrong.
 const APART_MAX: Offset = CLOCK_AHEAD_MAX_MS as Offset;
 
-/// The longest time in which a running node is expected to take a step and to hear from every reachable peer.
+/// The longest time in which a running node is expected to handle an event and to hear from every reachable peer.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(CLOCKS_HEARD_MS);
 
 /// The rounding error between two nodes that count in whole milliseconds. It is subtracted from a peer's agreed time,
@@ -78,9 +77,9 @@ impl ClockReading {
 struct MajorityClocks {
     /// The lower bound.
     least: Offset,
-    /// The upper bound if the heartbeats had no transit time.
+    /// The upper bound, assuming that the heartbeats arrived without delay.
     soonest: Offset,
-    /// The upper bound for any transit time.
+    /// The upper bound, assuming that the heartbeats took a whole round trip to arrive.
     most: Offset,
 }
 
@@ -130,7 +129,7 @@ pub(crate) struct Time {
     /// This node's wall clock, as read at `checked_at`.
     shown: Offset,
     checked_at: Duration,
-    /// The time that this node used when its clock was last trusted and had not been set back.
+    /// The time that this node used in the last step in which it trusted its wall clock and that clock had not been set back.
     reached: ReachedTime,
     /// The latest time that a majority has shown.
     agreed: ReachedTime,
@@ -269,8 +268,9 @@ impl Time {
         reached_by_most(self.regions.iter().map(region).collect())
     }
 
-    /// The clock that this node reports to its peers: its wall clock, or the value it would have if it had not been set back. Once
-    /// the difference is within `APART_MAX`, the wall clock is used directly, and hybrid clocks pause until it catches up.
+    /// The clock that this node reports to its peers: its wall clock, or the value that the wall clock would have if it had not been set
+    /// back. Once those two values are within `APART_MAX`, the wall clock is used directly, and the hybrid clock pauses until the wall
+    /// clock catches up.
     fn own(&self, now: Duration) -> Offset {
         let kept = self.reached.slowed(now);
         if kept > self.shown + APART_MAX && !self.rules.broken(Mutant::TimeSetBack) {

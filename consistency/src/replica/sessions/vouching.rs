@@ -1,9 +1,9 @@
-//! Vouching: advances the closed timestamp of an unresponsive writer through the other replicas of its region.
+//! Vouching: advances the closed timestamp of an unresponsive writer through the other replicas of its region. A writer's *closed
+//! timestamp* is the time up to which this node has all of that writer's entries in a shard.
 //!
-//! A *seal* is a decision of a region's replicas about where one writer's logs end (`membership/seal.rs`). A replica
-//! that knows that the writer's logs are sealed *vouches* for the writer in its heartbeats: it states that the writer
-//! has written nothing since, and lists where those logs end. It stops vouching when it promises the ballot with which
-//! the writer resumes writing.
+//! A *seal* is a decision of a region's replicas about where one writer's logs end (`membership/seal.rs`). A replica that knows that the
+//! writer's logs are sealed *vouches* for the writer in its heartbeats: it states that the writer has written nothing since, and lists
+//! where those logs end. The replica stops vouching when it promises the ballot with which the writer resumes writing.
 //!
 //! The writer cannot append again without promises from a majority of its region, and its clock is then above the
 //! clocks of that majority. Any two majorities overlap. Suppose that a majority has vouched for the writer until time
@@ -163,7 +163,7 @@ impl Replica {
     }
 }
 
-/// The closed timestamps that were vouched for in all shards.
+/// For each writer, the time up to which a majority of its region has vouched for it in all shards that it shares with this node.
 #[derive(Debug, Default)]
 pub(super) struct VouchedTimestamps {
     /// The rebalancing stage and the number of keyspaces, which identify the set of shards that the timestamps cover.

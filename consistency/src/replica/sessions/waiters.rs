@@ -12,8 +12,8 @@ use crate::key::{RegionId, ShardId};
 
 use crate::replica::pending::JobId;
 
-/// The kind of condition that the requests of one queue wait for. Requests that only some replicas can serve have separate queues, so a
-/// change of this replica's role affects a whole queue alike.
+/// The kind of condition that the requests of one queue wait for. Requests that only some kinds of replica can serve have separate queues.
+/// If this replica becomes read-only, for example, it can then serve either all requests in a queue or none.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Queue {
     /// Requests that are checked at the next opportunity, because they are new or were just forwarded.

@@ -1,13 +1,17 @@
 //! Holds or forwards a request until a replica has applied everything that its session has seen.
 //!
-//! `missing` compares a session's context with the closed timestamps of a shard. If a region is not covered, the
-//! request waits for the missing entries. A request at level `session` can instead be forwarded to a region that has
-//! them: at once if that is predicted to be faster, and otherwise after a delay. A request that is still waiting here
-//! at its deadline fails and is not applied. A forwarded write whose reply does not arrive has an unknown outcome.
+//! A session's *context*, which its token encodes, holds the newest timestamp that the session has seen from each region. A writer's
+//! *closed timestamp* is the time up to which this replica has applied all of that writer's entries in a shard. A region is *covered* if
+//! the closed timestamps of all its writers have reached the context's timestamp. `missing` lists the regions that are not covered, and the
+//! request waits for their entries. A request at level `session` can instead be forwarded to a region that has them: at once if that is
+//! predicted to be faster, and otherwise after a delay. A request that is still waiting here at its deadline fails and is not applied. A
+//! forwarded write whose reply does not arrive has an unknown outcome.
 //!
 //! An eventual read with a staleness bound waits in the same way, until all regions have reported recently enough. This
 //! file also forwards requests for shards that this node does not serve, and retries whose first attempt went to
 //! another node.
+//!
+//! A *job* is a request in progress on this node.
 
 use std::time::Duration;
 
@@ -346,7 +350,8 @@ impl Replica {
 
     /// Whether a peer can report the outcome of a write that it has received. A peer that is shutting down still can.
     fn answers_retries(&self, now: Duration, node: NodeId) -> bool {
-        // A forwarded request contains the peer's start number, which is unknown until the peer's first heartbeat.
+        // A forwarded request must name the peer's *start number*, which identifies one run of its process. That number is unknown until
+        // the peer's first heartbeat.
         let peer = self.peers.get(&node).filter(|it| it.last_ping.is_some());
         peer.is_some_and(|it| it.reachable(now) && !it.lost)
     }
@@ -399,7 +404,7 @@ impl Replica {
         !self.sessions.waiting.is_empty()
     }
 
-    /// Shards at which a session waits.
+    /// The shards for which requests are waiting.
     pub(crate) fn waited_for(&self) -> Vec<ShardId> {
         self.sessions.waiting.shards().collect()
     }
@@ -421,7 +426,7 @@ impl Replica {
         let newest = missing.iter().max_by_key(|(_, hlc)| *hlc);
         let target =
             newest.and_then(|(region, _)| self.nearest_in(turn.now.monotonic, *region, shard));
-        // Without a target, the request keeps waiting until its deadline.
+        // If there is no node to forward to, the request keeps waiting here until its deadline.
         if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
             turn.note(Note::SessionForwarded);
             self.forward(turn, id, target);
@@ -512,9 +517,9 @@ impl Replica {
         self.send(turn, to, Message::Forward { id, start, request });
     }
 
-    /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here,
-    /// or go to another node. A forwarded write may have been applied there, so its outcome is unknown. A forwarded
-    /// retry fails immediately, as it would if it arrived now.
+    /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here, or go to another
+    /// node. A forwarded write may have been applied there, so its outcome is unknown. A retry that was forwarded to the node of its first
+    /// attempt fails immediately with an unknown outcome, because only that node knows the outcome.
     pub(crate) fn resume_forwarded_reads(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));

@@ -1,16 +1,20 @@
 //! The acceptor's message handlers, its stored *slots* (the promised ballot and accepted value of each row), and shard
 //! epochs.
 //!
-//! `on_vote_message` receives every message of the strong register. It handles requests to this acceptor, and passes
-//! responses to the coordinator if their epoch and round are current.
+//! `on_vote_message` receives every message of the *strong register*, the Paxos protocol that runs the strong operations on a row. It
+//! handles requests to this acceptor, and passes responses to the coordinator if their epoch and round are current.
 //!
 //! The step that gives a promise or an acceptance also writes it. An acceptance is sent only when its record is
 //! durable. A promise can be sent earlier, because a node that restarts treats a ballot above all its earlier promises
 //! as promised for every row. This is the *restart promise* (`dependencies.rs`). A node that may have lost earlier
 //! votes does not vote.
 //!
-//! An acceptor rejects a request from an older shard epoch, and returns its own epoch. A node that learns of a newer
-//! epoch stores it, drops the shard's reserved ballots, and restarts the shard's strong operations.
+//! The *shard epoch* is a number that changes when a replica recovers lost votes. An acceptor rejects a request from an older shard epoch,
+//! and returns its own epoch. A node that learns of a newer epoch stores it, drops the ballots that it had reserved for its next writes to
+//! the shard (`kept.rs`), and restarts the shard's strong operations.
+//!
+//! The *eventual view* is the rows that result from the log entries that this node has applied. It can contain eventual writes that a
+//! slot's accepted value lacks. A *round* is one exchange of requests and responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -183,12 +187,12 @@ impl Replica {
         self.restart_reads(turn, shard);
     }
 
-    /// Restarts all strong operations after the roles of replicas have changed. Discards all reserved ballots, and the hints about which
-    /// node proposes for each contended row.
+    /// Restarts all strong operations after the roles of replicas have changed. Discards all ballots that were reserved for later writes,
+    /// and the hints about which node proposes for each contended row.
     pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
-        // Allow delegation to every region again. A region may have dropped a batch only because the batch came from
-        // the previous rebalancing stage.
+        // Allow each batch to be delegated to every region again (`delegation.rs`). A region may have dropped a batch only because the
+        // batch came from the previous rebalancing stage.
         let coordinators = self.strong.coordinators.values_mut();
         for group in coordinators.filter_map(|it| it.group.as_mut()) {
             group.delegates.clear();
@@ -231,8 +235,9 @@ impl Replica {
         let promised: Option<Ballot> =
             turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
         let accepted = self.load_accepted(turn, row)?;
-        // A row without a slot may have had its votes garbage-collected, so ballots up to the shard's watermark must be rejected. An
-        // acceptor accepts a ballot that equals its promise, so the row counts as having promised the ballot that follows the watermark.
+        // A row without a slot may have had its votes garbage-collected, so ballots up to the shard's *watermark*, the upper bound of all
+        // collected ballots, must be rejected. An acceptor accepts a ballot that equals its promise, so the row counts as having promised
+        // the ballot that follows the watermark.
         let absent = promised.is_none() && accepted.is_none();
         let watermark = absent.then(|| self.watermark_of(row.shard()).ballot);
         let watermark = watermark.filter(|it| *it > Ballot::ZERO);

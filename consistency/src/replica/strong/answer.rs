@@ -3,6 +3,9 @@
 //! A reply is sent only when a log entry with the chosen value is durable in this region, and the reply's session token
 //! covers that entry. A session that continues at level `session`, on any node, therefore waits for the value that it
 //! has seen. A row that was never written needs no entry.
+//!
+//! A session token *covers* an entry if it makes the session's later requests wait for that entry. A *receipt* is the part of a reply that
+//! reports the guarantee achieved and the cost of the request.
 
 use std::time::Duration;
 
@@ -95,8 +98,8 @@ impl Replica {
         if self.mutant_skips_entry(&results) {
             return self.answer_without_entry(turn, value, results);
         }
-        // A replica logs the value if it serves the shard. In the rebalancing stage `moved`, the previous replicas also do, to finish the
-        // operations that they have started.
+        // A replica logs the value if it serves the shard. In the last rebalancing stage, `moved`, the previous replicas also log values,
+        // to finish the operations that they have started.
         let writes = |it: &Shard| {
             it.placement.servers().contains(self.me.node)
                 || it.placement.stage() == Some(Stage::Moved)

@@ -14,6 +14,9 @@
 //! that holds forwarded batches yields only to an owner that ranks before it, by distance to a quorum and then by node
 //! ID. It returns those batches, and their coordinators forward them to the new owner. When two owners compete, one of
 //! them therefore yields, and returned batches move only toward the highest-ranked owner.
+//!
+//! A *batch* is the strong operations on one row that a coordinator proposes together. A *round* is one numbered exchange of requests and
+//! responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -298,8 +301,8 @@ impl Replica {
         true
     }
 
-    /// Builds the batch to forward, including the row's local eventual state, and returns it with its size. Returns `None`
-    /// if the row is damaged or the batch is too large.
+    /// Builds the batch to forward, including the row's local state from eventual writes, and returns it with its size. Returns `None` if
+    /// the row is damaged or the batch is too large.
     fn batch_to_forward(
         &self,
         turn: &Turn<'_>,
@@ -369,8 +372,8 @@ impl Replica {
         if group.handed.is_empty() {
             return;
         }
-        // Store the voters' store sequences (`replica/seen.rs`). The outcome relies on the votes that this node received, even if only
-        // other nodes log it.
+        // Record how far each voter's store has advanced, so that this node can detect a voter that later loses its vote
+        // (`replica/seen.rs`). The outcome relies on the votes that this node received, even if only other nodes log the outcome.
         self.store_all_seen(turn);
         // This node is the row's owner only if it does not forward its own batches to another node.
         let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();

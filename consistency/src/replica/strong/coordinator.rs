@@ -10,6 +10,9 @@
 //! [`Replica::begin_attempt`] selects the path of each attempt, in the order that the parent module lists. A batch is
 //! delegated to each region at most once, and is not delegated again after the coordinator has backed off from a higher
 //! ballot.
+//!
+//! A *path* is one of the ways to get a batch chosen. To *delegate* a batch is to have another region execute it, which saves a round trip
+//! (`delegation.rs`). A *round* is one numbered exchange of requests and responses, and a *job* is a request in progress.
 
 use std::time::Duration;
 
@@ -148,7 +151,8 @@ impl Replica {
         self.begin_attempt(turn, row);
     }
 
-    /// Adds forwarded batches to the current batch. Also adds queued operations, unless the batch is already fixed.
+    /// Adds the batches that other coordinators have forwarded to this node to the current batch. Also adds queued operations, unless the
+    /// batch is already fixed.
     fn fill_group(&mut self, row: &Row) {
         let (jobs, caps) = (&self.jobs, &self.batches.caps);
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
@@ -335,7 +339,8 @@ impl Replica {
         }
     }
 
-    /// Like [`Replica::send_to_voters`], but reaches each other region through a relay.
+    /// Like [`Replica::send_to_voters`], but sends only one message to each other region. Its receiver, the *relay*, passes it on within
+    /// that region.
     fn send_to_voting_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
         let regions = held.map(|held| held.voters().regions().clone());
@@ -389,14 +394,15 @@ impl Replica {
         };
         let opening = ProposalStart {
             ballot,
-            // Reserve the ballot directly after this ballot. A higher ballot could block a proposer that has started in the meantime.
+            // Ask the acceptors to promise the ballot directly after this one, for this node's next write (`kept.rs`). A higher ballot
+            // could block a proposer that has started in the meantime.
             next: ballot.following(),
             path: Path::Prepared,
         };
         self.propose(turn, &row, opening, base);
     }
 
-    /// Applies the batch to the base value, and asks the voters to accept the result and to promise the next ballot.
+    /// Applies the batch to `base`, the row's current value, and asks the voters to accept the result and to promise the next ballot.
     pub(crate) fn propose(
         &mut self,
         turn: &mut Turn<'_>,
@@ -496,7 +502,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The row's state in the local eventual view, which a session may depend on.
+    /// The row's state from the log entries that this node has applied, including eventual writes. A session may depend on that state.
     fn own_eventual(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Eventual>, Damaged> {
         let record = self.read_for_reply(turn, row)?;
         Ok(record.map(|record| Eventual {
@@ -688,7 +694,7 @@ impl Replica {
         }
     }
 
-    /// Restarts the proposals in a shard with new ballots, after its epoch or its voters have changed.
+    /// Restarts the proposals in a shard with new ballots, after the shard's voters have changed or one of them has recovered lost votes.
     pub(crate) fn restart_proposals(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let rows: Vec<Row> = self
             .strong
@@ -735,8 +741,8 @@ fn payload(command: &Command) -> usize {
     }
 }
 
-/// The strong operation of a request. If `resets` is set, a delete of a counter writes a reset. Otherwise, it subtracts the counter's
-/// current value.
+/// The strong operation of a request. If `resets` is set, a delete of a counter records the totals that it observed, which cancels them
+/// (`value/counter.rs`). Otherwise, the delete subtracts the counter's current value.
 pub(super) fn operation_of(
     topology: &Topology,
     request: &Request,

@@ -1,17 +1,19 @@
 //! Routes and messages for delegation: a strong write in one round trip between regions.
 //!
-//! [`crate::register::delegation`] explains the protocol. It applies when two regions are a majority, that is, with two
-//! or three voting regions. The coordinator picks a route (a *way* in the code) through its own region and the nearest
-//! other region that responds. Only one request and one response cross the region boundary.
+//! The coordinator sends a batch of operations along a route of replicas, each of which promises its ballot. The last replica, the
+//! *delegate*, executes the batch, and the replicas accept the result on the way back. [`crate::register::delegation`] explains the
+//! protocol. Delegation applies when two regions are a majority, that is, with two or three voting regions. The coordinator picks a route
+//! (a *way* in the code) through its own region and the nearest other region that responds. Only one request and one response cross the
+//! region boundary.
 //!
 //! The coordinator accepts last. Its vote completes the quorum, so it logs the value in the same step, and everything
 //! that the step sends waits until that vote is durable. The coordinator's promise and its acceptance are both votes,
 //! so a node that may have lost votes does not delegate. The promises on the way to the delegate do not wait for a sync
 //! (`dependencies.rs`).
 //!
-//! A ballot is sent along only one route. After a timeout, the coordinator tries the next region with a new ballot.
-//! After a rejection, it stops delegating the batch and uses combining or the two ordinary phases. If an earlier
-//! attempt took effect, the later attempt finds the batch's number in the value.
+//! A ballot is sent along only one route. After a timeout, the coordinator tries the next region with a new ballot. After a rejection, it
+//! stops delegating the batch and either forwards it to the competing proposer (`combining.rs`) or runs the ordinary prepare and accept
+//! phases. If an earlier attempt took effect, the later attempt finds the batch's number in the value.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +64,9 @@ impl Replica {
         let others = voters.regions().keys().filter(|it| **it != self.me.region);
         let route = |region: &RegionId| {
             let mut far = self.nearest(now, voters, *region);
-            // The last node executes the batch, so put a replica that already serves the shard last. A row whose tombstone was collected
-            // must restart above the shard's watermark, which a new replica may not have yet.
+            // The last node executes the batch, so put a replica that already serves the shard last. A write to a row whose tombstone was
+            // collected needs the shard's *watermark*, the upper bound of the collected versions, and a new replica may not have that
+            // watermark yet.
             let is_old = |node: &NodeId| held.placement.servers().contains(*node);
             let blind = self.rules.broken(Mutant::LearnerExecutes);
             far.sort_by_key(|node| is_old(node) != blind);
@@ -137,8 +140,8 @@ impl Replica {
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
-            // Reserve a ballot only if the route has several replicas. Delegation through a single replica is already
-            // as fast as a reserved ballot.
+            // Reserve a ballot for this node's next write (`kept.rs`) only if the route has several replicas. Delegation through a single
+            // replica is already as fast as a write with a reserved ballot.
             next: (route.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),
@@ -158,7 +161,7 @@ impl Replica {
         true
     }
 
-    /// Returns a new ballot. A mutant reuses the ballot of the previous delegation.
+    /// Returns a new ballot. With the deliberate bug `DelegationReusesBallot`, returns the ballot of the previous delegation instead.
     fn ballot_to_delegate(&mut self, turn: &Turn<'_>, row: &Row) -> Ballot {
         if self.rules.broken(Mutant::DelegationReusesBallot)
             && let Some(ballot) = self.group(row).and_then(|group| group.delegated_under())
@@ -237,8 +240,8 @@ impl Replica {
             Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
             Ok(Taken::Promised(promises)) => {
                 self.store_promise(turn, &group.vote.row, group.ballot);
-                // Store the sender's store sequence, so that this node can detect it if the sender restarts with an old copy of its store.
-                // The record is durable before this node sends its acceptance.
+                // Record how far the sender's store has advanced, so that this node notices if the sender restarts with an old copy of its
+                // store. The record is durable before this node sends its acceptance.
                 self.store_seen_of(turn, from);
                 self.send_along_route(turn, Delegate { promises, ..group });
             }

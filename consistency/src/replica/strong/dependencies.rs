@@ -1,9 +1,10 @@
 //! Finds the newest write that each message of the strong register depends on, so that the message need not wait for later writes.
 //!
-//! After each step, the store sequence of that write goes into the message's envelope. The process that hosts the
-//! replica may send the message as soon as that write is durable and the *sequence file*, the file that records the
-//! store sequence, has reached it ([`Envelope::may_leave_early`]). A *clock bound* is a stored upper bound of the
-//! node's clock.
+//! The *strong register* is the Paxos protocol that runs the strong operations on a row. The *store sequence* is a counter that increases
+//! as the node writes. After each *step*, the handling of one event, the store sequence of the write that a message depends on goes into
+//! the message's envelope. The process that hosts the replica may send the message as soon as that write is durable and the *sequence
+//! file*, the file that records the store sequence, has reached it ([`Envelope::may_leave_early`]). A *clock bound* is a stored upper bound
+//! of the node's clock.
 //!
 //! | Message | Depends on |
 //! | --- | --- |
@@ -62,7 +63,7 @@ struct ClockBound {
 pub(crate) struct Dependencies {
     /// The newest write of a row or of an accepted value, by the hash of the row. A collision only makes a message wait longer.
     records: Vec<u64>,
-    /// The newest write of metadata. It also stands for everything that was written before startup.
+    /// The newest write of metadata. It starts at the store sequence at startup, so it also covers every write from before the startup.
     metadata: u64,
     /// The previous bound and the newest bound. The previous bound usually covers the clock while the newest is being synced.
     clock: [ClockBound; 2],

@@ -3,6 +3,8 @@
 //! A batch is a [`Group`]. It is in one of three fields of [`Coordinator`]: `group` while this node proposes it, `away`
 //! while the row's owner has it, and `back` after the owner has returned it or failed to respond. The *owner* is the
 //! node that proposes the batches of all coordinators of a contended row (`combining.rs`).
+//!
+//! To *delegate* a batch is to have another region execute it, which saves a round trip (`delegation.rs`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,7 +56,7 @@ pub(crate) struct Group {
     pub(crate) handed: Vec<ForwardedGroup>,
     /// The regions to which the batch has been delegated. Each region is tried at most once.
     pub(crate) delegates: Vec<RegionId>,
-    /// The owners to which the batch has been forwarded, with one element per request.
+    /// The owners to which the batch has been forwarded. An owner appears once for each time that the batch was sent to it.
     pub(crate) combiners: Vec<NodeId>,
     /// Whether the batch was rejected because of a higher ballot, or timed out at the owner. It is then no longer delegated.
     pub(crate) refused: bool,
@@ -86,7 +88,8 @@ pub(crate) struct GroupProposal {
     /// The time at which the operations were applied. They treated a value that had expired by then as absent.
     pub(crate) moment: Hlc,
     pub(crate) path: Path,
-    /// The promises for the next ballot, which was requested together with this one. `None` if another node proposed the value.
+    /// The promises for the coordinator's next ballot, which it requested together with the acceptance of `ballot`. `None` if another node
+    /// proposed the value.
     pub(crate) along: Option<Along>,
 }
 
@@ -133,7 +136,7 @@ impl Coordinator {
 }
 
 impl Group {
-    /// Adds newly forwarded batches before a new ballot. Drops the batches that their coordinators have abandoned since.
+    /// Adds newly forwarded batches, to be proposed with the next ballot. Drops the batches that their coordinators have abandoned since.
     pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedGroup>, most: usize) {
         for mut new in handed.drain(..) {
             let given_up = |it: &ForwardedGroup| {

@@ -1,9 +1,8 @@
 //! Reserved ballots at the coordinator: repeated writes in one round trip, with any number of regions and replicas.
 //!
-//! Every accept request for a proposal names the coordinator's next ballot. If a quorum promises that ballot, the
-//! coordinator keeps it in memory, and the row's next batch skips the prepare phase. [`crate::register::kept`] explains
-//! why this is safe. Delegation to a single remote replica does not reserve a ballot, because that route already takes
-//! one round trip for any writer.
+//! Every accept request for a proposal names the coordinator's next ballot. If a quorum promises that ballot, the coordinator keeps it in
+//! memory, and the row's next batch skips the prepare phase. [`crate::register::kept`] explains why this is safe. A write that is delegated
+//! to a single remote replica (`delegation.rs`) does not reserve a ballot, because it already takes only one round trip.
 //!
 //! A reserved ballot is removed before it is used, so it serves one batch, once. It does not lock the row: another
 //! coordinator's newer ballot overrides it. This coordinator then finds out from its own slot or from a rejection.
@@ -54,7 +53,8 @@ impl KeptBallots {
         (now < until).then_some(kept)
     }
 
-    /// Drops the reserved ballots of a shard whose epoch has changed, because promises from different epochs never count together.
+    /// Drops the reserved ballots of a shard whose *epoch* has changed, which happens when a replica recovers lost votes. Promises from
+    /// different epochs never count together.
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.young.retain(|row, _| row.shard() != shard);
         self.old.retain(|row, _| row.shard() != shard);
@@ -62,14 +62,14 @@ impl KeptBallots {
 }
 
 impl StrongState {
-    /// Drops all reserved ballots, because a peer has restarted. The peer's restart promise is above them, so it would
-    /// reject them. Preparing a new ballot at once is faster.
+    /// Drops all reserved ballots, because a peer has restarted. After a restart, an acceptor treats a ballot above all its earlier
+    /// promises as promised (`dependencies.rs`), so the peer would reject the reserved ballots. Preparing a new ballot at once is faster.
     pub(crate) fn forget_reserved_ballots(&mut self) {
         self.kept = KeptBallots::default();
     }
 }
 
-/// The ballots and the path of a new proposal.
+/// The ballots of a new proposal, and the protocol path that its receipts report.
 pub(crate) struct ProposalStart {
     pub(crate) ballot: Ballot,
     /// The ballot to reserve together with this proposal.
@@ -98,8 +98,8 @@ impl Replica {
     pub(crate) fn begin_with_reserved_ballot(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
         if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
-            // Wait for the next step, because a step can write only one accepted value per row. Every vote that counts is
-            // then written, and the simulator, which observes the writes, sees all of them.
+            // Wait for the next *step*, the handling of one event, because a step can write only one accepted value per row. Every vote
+            // that counts is then written, and the simulator, which observes the writes, sees all of them.
             if let Some(group) = self.group_mut(row) {
                 group.phase = GroupPhase::Paused;
             }

@@ -1,4 +1,6 @@
 //! The wrong implementations of the coordinator and the acceptor that [mutants](crate::mutants) use.
+//!
+//! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
 use std::sync::Arc;
 
@@ -27,7 +29,7 @@ use crate::replica::strong::group::{GroupPhase, GroupProposal};
 
 /// The changes that a mutant makes to one proposal.
 pub(super) struct ProposalMutation {
-    /// Whether a batch of failed conditions is answered without the accept phase.
+    /// Whether the coordinator replies without the accept phase if the conditions of all operations in the batch have failed.
     skips_accept: bool,
     /// A second value for the same ballot, with its request and that request's outcome.
     second: Option<(Arc<StrongValue>, JobId, Outcome)>,
@@ -205,7 +207,7 @@ impl Replica {
         self.strong.unwritten.insert(row.clone(), ballot);
     }
 
-    /// Merges a value into the eventual view without a log entry.
+    /// Merges a value into the row that eventual reads see, without a log entry.
     pub(super) fn join_chosen(
         &mut self,
         turn: &mut Turn<'_>,

@@ -152,9 +152,10 @@ impl Replica {
         }
     }
 
-    /// Whether the local store can be trusted for a proposal. A proposal merges the local row into its value and uses the local watermark,
-    /// so an old copy of the store could restore deleted data. If this node has lost data, the call also fails the row's operations. If a
-    /// quorum has not confirmed the store yet, the attempt times out and is repeated.
+    /// Whether the local store can be trusted for a proposal. A proposal merges the local row into its value and relies on the local record
+    /// of which rows were garbage-collected, so an old copy of the store could restore deleted data. If this node has lost data, the call
+    /// also fails the row's operations. If the node has just started and a quorum has not yet confirmed that its store is complete, the
+    /// attempt times out and is repeated.
     pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         if self.rules.broken(Mutant::ProposedInDoubt) {
             return true;

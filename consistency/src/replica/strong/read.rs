@@ -4,8 +4,8 @@
 //!
 //! * If the responses prove that the newest accepted value is chosen, the read returns it after one round trip.
 //! * If the value is unproven, the read first sends it to the acceptors that lack it. The code calls this *helping*.
-//! * If the value lacks eventual writes of the quorum or of this node, the read joins the row's write queue, so that a
-//!   proposal absorbs those writes. It does the same if a higher ballot prevents it from proving the value.
+//! * If the value lacks eventual writes of the quorum or of this node, the read joins the row's write queue, so that a proposal *absorbs*
+//!   those writes, that is, merges them into the value. It does the same if a higher ballot prevents it from proving the value.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ use crate::replica::{Replica, Timer};
 pub(crate) struct StrongRead {
     job: JobId,
     row: Row,
-    /// The start time of the round. A value that has expired by then reads as absent. Every request carries this
-    /// timestamp and advances the acceptor's clock, so a later read through that acceptor cannot use an earlier time.
+    /// The start time of this *round*, one query of the acceptors. A value that has expired by then reads as absent. Every request carries
+    /// this timestamp and advances the acceptor's clock, so a later read through that acceptor cannot use an earlier time.
     moment: Hlc,
     /// This node's accepted value at the start of the round. Acceptors omit that value from their responses.
     had: (Ballot, Option<Arc<StrongValue>>),
@@ -109,7 +109,8 @@ impl Replica {
         self.send_to_voters(turn, row.shard(), &Message::Read { vote, have });
     }
 
-    /// Whether a mutant that returns eventual state without absorbing it is active. The read must then skip the proposal.
+    /// Whether a test has enabled a deliberate bug that returns eventual writes without absorbing them. The read must then skip the
+    /// proposal.
     fn reads_without_absorbing(&self) -> bool {
         use crate::mutants::Mutant::{QuorumEqualityInsteadOfAbsorption, StrongReadJoinsEventual};
         self.rules.broken(StrongReadJoinsEventual)
@@ -285,7 +286,7 @@ impl Replica {
         ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
     }
 
-    /// Answers a read with a chosen value. `record` is the row in the local eventual view.
+    /// Answers a read with a chosen value. `record` is the row as it results from the log entries that this node has applied.
     fn answer_read(
         &mut self,
         turn: &mut Turn<'_>,
@@ -322,7 +323,8 @@ impl Replica {
         };
         reply.receipt.durable_regions.clear();
         match record.filter(|record| record.chosen >= ballot) {
-            // An applied entry has this ballot or a later one, and the row's context covers that entry.
+            // This node has already applied a log entry with this ballot or a later one, so the read needs no new entry. Adding the row's
+            // context to the session token makes the session depend on that entry.
             Some(record) => {
                 reply.context.join(&self.context_of(&record));
                 self.finish(turn, read.job, Ok(reply));
@@ -359,7 +361,7 @@ impl Replica {
         }
     }
 
-    /// Restarts the reads of a shard, after its epoch or its voters have changed.
+    /// Restarts the reads of a shard, after the shard's voters have changed or one of them has recovered lost votes.
     pub(crate) fn restart_reads(&mut self, turn: &mut Turn<'_>, shard: crate::key::ShardId) {
         let rounds: Vec<u64> = self
             .strong

@@ -1,9 +1,8 @@
 //! Completes writes whose proposer crashed before it logged the value.
 //!
-//! A row is *unsettled* while this acceptor has accepted a value but has not applied a log entry with that ballot or a
-//! later one. If a row stays unsettled for at least [`RECOVERY_AFTER_MS`], the acceptor performs a strong read of it.
-//! The read proves a value and logs it here if necessary. Every chosen value thus reaches the eventual view of every
-//! replica.
+//! A row is *unsettled* while this acceptor has accepted a value but has not applied a log entry with that ballot or a later one. If a row
+//! stays unsettled for at least [`RECOVERY_AFTER_MS`], the acceptor performs a strong read of it. The read finds the chosen value, and logs
+//! it here if necessary. Every chosen value thus becomes visible to eventual reads on every replica.
 //!
 //! The set of unsettled rows exists only in memory. After a restart, a background scan of the *slots*, the acceptor's
 //! stored state for each row, rebuilds it.

@@ -1,8 +1,9 @@
 //! Reads, writes and deletes accepted values together with the pages of their request IDs ([`crate::register::paged`]).
 //!
-//! An accepted value is stored as a *head* record, plus pages that hold its table of request IDs. The tables of
-//! recently used rows stay in memory, so a write to a hot row reads only the head. A cached table is used only if it
-//! has the digest that the head names. The cache therefore needs no invalidation when accepted values are deleted.
+//! A value that a Paxos acceptor has accepted includes a table of recent request IDs, so that a retry is not applied twice. The value is
+//! stored as a *head* record, plus pages that hold that table. The tables of recently used rows stay in memory, so a write to a hot row
+//! reads only the head. A cached table is used only if it has the digest that the head names. The cache therefore needs no invalidation
+//! when accepted values are deleted.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -131,7 +132,7 @@ impl Replica {
         delete_pages(turn, row, paging, 0);
     }
 
-    /// Requests the pages that belong to a stored accepted value, unless their table is cached.
+    /// Prefetches the pages that belong to a stored accepted value, unless their table is cached.
     pub(crate) fn prefetch_request_ids(
         &self,
         row: &Row,
@@ -207,7 +208,7 @@ mod tests {
     use crate::register::strong_value::request_ids::tests::entry;
 
     #[test]
-    fn table_cache_keeps_only_the_two_newest_generations() {
+    fn request_id_cache_evicts_the_oldest_tables_and_keeps_the_newest() {
         let table = RequestIds::from_entries((0..1000).map(|it| entry(it, 1)).collect());
         let paging = Paging {
             pages: 1,

@@ -1,4 +1,5 @@
-//! Tests that a message waits for the store whenever the core treats it as evidence of the sender's stored state.
+//! Tests that a message is sent only after its sender's writes are durable, if the receiver treats the message as evidence of the sender's
+//! stored state.
 
 use std::sync::Arc;
 use std::time::Duration;

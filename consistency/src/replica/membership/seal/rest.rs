@@ -1,5 +1,5 @@
-//! Handles the *rest*: the uncommitted entries that a writer logged beyond the positions at which a seal (`seal.rs`)
-//! ended its logs.
+//! Handles the *rest*: the uncommitted entries that a writer logged beyond a seal. A *seal* is a decision of a region's replicas about the
+//! positions at which one writer's logs end (`seal.rs`).
 //!
 //! These entries were never acknowledged or visible to reads, and their clients may still be waiting. The writer
 //! appends them again with new timestamps. A writer that has lost data abandons them instead.
@@ -39,8 +39,8 @@ impl Replica {
         rest
     }
 
-    /// Appends the uncommitted entries again, with the same row states. The entries get new timestamps, so that no replica assumes that it
-    /// already has them.
+    /// Appends the uncommitted entries again, with the same row states. The entries get new timestamps, because other replicas may already
+    /// assume that they have all of this node's writes up to the old timestamps.
     pub(crate) fn publish_again(&mut self, turn: &mut Turn<'_>, mut rest: Vec<UncommittedEntry>) {
         if self.rules.broken(Mutant::RestDropped) {
             return;

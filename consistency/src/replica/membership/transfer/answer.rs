@@ -1,6 +1,7 @@
 //! The holder's side of a shard transfer: decides whether it can respond to a `Fetch` yet, and builds the `Page`.
 //!
-//! A *holder* is a node that stores the shard. `transfer.rs` explains the protocol.
+//! A *holder* is a node that stores the shard, and its *votes* are the values that it has accepted for strong operations. `transfer.rs`
+//! explains the protocol.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl Replica {
         }
         let mut page = Page::empty(shard, fetch.round, self.epoch_of(shard)?);
         if let Need::Votes(Rejoin { epoch, .. }) = fetch.need {
-            // The requester has lost its data. Mark its earlier stores as outdated, so that none of their votes count from now on.
+            // The requester has lost its data. Mark the stores that it used before the loss as outdated, so that no vote that it cast from
+            // those stores counts from now on.
             self.outdate_earlier_stores(turn, from, epoch.n);
             if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
                 self.adopt_epoch(turn, shard, epoch);
@@ -127,7 +129,8 @@ impl Replica {
         rejoin: &Rejoin,
     ) -> Result<Remains, Damaged> {
         if self.is_near(node) && self.committers(shard).is_some() {
-            // Abandon this node's attempts to seal logs of the shard, because they may have counted a vote of the lost store.
+            // Abandon this node's attempts to *seal* logs of the shard, that is, to have the region agree on where those logs end. An
+            // attempt may have counted a vote that `node` has forgotten in its data loss.
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
@@ -143,9 +146,9 @@ impl Replica {
         })
     }
 
-    /// This node's positions in the logs of `node`, with position 0 for a log that `node` only announced. If the two nodes are in one
-    /// region that uses rosters (`roster.rs`), also returns the possibly uncommitted entries after the positions `theirs`, because no other
-    /// request fetches those.
+    /// This node's positions in the logs that `node` wrote. The position is 0 for a log that `node` has announced, but of which this node
+    /// has no entries. If the two nodes are in one region that still uses the protocol of stored format 1 (`roster.rs`), also returns the
+    /// possibly uncommitted entries after the requester's positions `theirs`, because no other request fetches those entries.
     fn logs_of(
         &self,
         turn: &Turn<'_>,

@@ -1,11 +1,11 @@
-//! Copies a shard's change history to a new replica during rebalancing.
+//! Copies a shard's *change history*, the old log entries that are retained for change streams, to a new replica during rebalancing.
 //!
 //! A copy of the rows does not include the log entries that produced them, so the new replica's history would begin at the time of the
 //! copy. After the rows, the new replica therefore requests the older entries from the old replicas, nearest first. Replicas can have
 //! histories of different lengths, so it continues with the next replica until its own history is as long as its settings allow.
 //!
-//! A node does not complete a stage while history is missing. The history is therefore in place before the node serves readers, and
-//! before the old replicas delete the shard. `logs/history/backfill.rs` reads and stores the entries.
+//! A rebalancing has three *stages*, and a node does not complete a stage while history is missing. The history is therefore in place
+//! before the node serves readers, and before the old replicas delete the shard. `logs/history/backfill.rs` reads and stores the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -77,7 +77,7 @@ impl Replica {
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
 
-    /// The shards for which the current stage needs nothing more except history.
+    /// The shards for which this node has fetched everything that the current stage requires, except for the history.
     pub(crate) fn shards_awaiting_history(&self) -> impl Iterator<Item = ShardId> + '_ {
         // The node's status calls this, so a shard that is not moving must be cheap to skip.
         let shards = self.shards.iter();

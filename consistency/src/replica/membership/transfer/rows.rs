@@ -46,7 +46,8 @@ use crate::replica::step::Turn;
 use crate::replica::stored::{range_after, read_named, read_page};
 
 impl RowCopy {
-    /// Lowers each log position to the one that this page's sender has applied.
+    /// Lowers each position in `self.ends` to the position in `ends`, which a page's sender has applied. Removes the logs that `ends` does
+    /// not list.
     fn meet(&mut self, ends: &[End]) {
         let theirs = ends_of(ends);
         self.ends.retain(|origin, end| {
@@ -113,7 +114,7 @@ impl Replica {
         match (self.entries_beyond(turn, shard, &have), after) {
             (Err(damage), _) => drop(self.handle_damage(turn, damage)),
             // Send rows if requested entries are missing from the store although the log positions list them. This happens if the store was
-            // rolled back and has forgotten that it truncated them.
+            // rolled back to log positions from before the entries were truncated.
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
                 self.send_page_of_rows(turn, from, shard, after)
             }

@@ -1,9 +1,9 @@
-//! Determines what a node must copy in the current stage of a *move* (rebalancing), and limits the rate of the first
-//! copy. A *holder* is a node that stores the shard.
+//! Determines what a node must copy in the current stage of a *move* (rebalancing), and limits the rate of the first copy. A *holder* is a
+//! node that stores the shard. A node is *absent* if it is unreachable and the move continues without it. A move has three stages:
 //!
 //! - In `learning`, a new replica copies the rows and logs of the old replicas.
-//! - In `joint`, every voter of the new replica set, including those that stay, also copies the accepted values of the
-//!   other holders. A holder that responds knows the stage, so it no longer votes in an earlier stage.
+//! - In `joint`, every voter of the new replica set, including those that stay, also copies the accepted values of the other holders. A
+//!   holder responds only once it knows of this stage, and from then on it accepts no proposals from an earlier stage.
 //! - In `moved`, the new replica set copies the remaining entries. A leaving replica responds only after it has written
 //!   its last entry.
 
@@ -44,7 +44,8 @@ pub(crate) struct Transfers {
 #[derive(Debug)]
 struct MissedSources {
     holders: BTreeSet<NodeId>,
-    /// The subset of `holders` that the stage itself does not need.
+    /// The holders that are listed only because they have the missed entries. This node stops fetching from them once any holder has
+    /// supplied those entries.
     spare: BTreeSet<NodeId>,
 }
 
@@ -83,7 +84,7 @@ impl Membership {
 }
 
 impl Replica {
-    /// The transfers that the current stage requires of this node, and those that it missed in earlier stages.
+    /// The transfers that the current stage requires of this node, and the transfers that this node missed while it was absent.
     pub(crate) fn transfers_due(&self) -> Transfers {
         let mut due = Transfers::default();
         for shard in self.shards.keys().copied() {
@@ -117,8 +118,8 @@ impl Replica {
         }
     }
 
-    /// For a shard that is new to this region, the replica that copies it from another region. The other replicas then copy from that
-    /// replica.
+    /// For a shard that is new to this region, the replica that copies it from another region. The region's other replicas then copy from
+    /// that replica.
     pub(super) fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
         let placement = &self.shards.get(&shard)?.placement;
         let sets = placement.sets_near(self.me.node)?;
@@ -134,8 +135,7 @@ impl Replica {
     /// Selects the `waiting` shards to request now, given the shards that have an `open` request.
     ///
     /// A new replica responds only when its own copy of the shard is complete. If requests to such replicas have used up the limit on open
-    /// requests, shards that are copied directly from old replicas may exceed it. Otherwise the replicas of a new region would wait for
-    /// each other forever.
+    /// requests, requests to old replicas may exceed that limit. Otherwise the replicas of a new region would wait for each other forever.
     pub(super) fn select_transfers<'a>(
         &self,
         open: impl ExactSizeIterator<Item = &'a ShardId>,
@@ -156,7 +156,8 @@ impl Replica {
 
     /// Whether a shard's initial copy must pause for the move's rate limit. The move timer resumes it.
     pub(crate) fn copies_too_fast(&self, now: Duration, shard: ShardId) -> bool {
-        // A recovering node is not limited, because it cannot vote in any shard until it has all of them.
+        // The limit does not apply to a node that is recovering from a data loss, because that node cannot vote in any shard until it has
+        // copied all shards.
         self.is_rate_limited(shard)
             && self.membership.transfers.exceeds_rate(now)
             && !self.is_lost()
@@ -191,8 +192,8 @@ impl Replica {
             && !self.rules.broken(Mutant::LeaverAnswersEarly)
     }
 
-    /// Records that a shard was copied completely from one holder, and adopts the closed timestamps of absent nodes that the holder
-    /// reported.
+    /// Records that a shard was copied completely from one holder. Also adopts the holder's `statements`: for each absent node, the time up
+    /// to which the holder has all of that node's writes.
     pub(super) fn finish_stage_copy(
         &mut self,
         turn: &mut Turn<'_>,

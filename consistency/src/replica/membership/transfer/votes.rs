@@ -9,7 +9,8 @@
 //! - A rebalancing continues without an absent node, and the value is not known to be chosen. The absent node may have
 //!   accepted a higher ballot.
 //!
-//! Promises are not copied. A proposal from an earlier stage or epoch can no longer be accepted anyway.
+//! Promises are not copied. They are not needed, because a transfer follows a new rebalancing stage or a data loss, after which proposals
+//! that were started earlier can no longer be accepted.
 //!
 //! A value's state usually equals the state of its row, which was copied earlier. In that case the sender replaces the
 //! state with a digest, and the receiver takes the state from its own row if the digest matches.
@@ -121,8 +122,9 @@ impl Replica {
         }
     }
 
-    /// Whether all replicas of a shard have sent their last page, which contains the watermark that replaces the votes on garbage-collected
-    /// rows. A proposal that finds no value for a row needs that watermark as its starting point.
+    /// Whether all replicas of a shard have sent their last page. That page contains the sender's *watermark*, an upper bound of the
+    /// ballots and versions of the rows that were garbage-collected. A proposal that finds no value for a row must start above that
+    /// watermark.
     fn has_watermarks(&self, shard: ShardId) -> bool {
         !self.membership.transfers.fetches.lacks(shard)
             || self.rules.broken(Mutant::LearnerProposes)
