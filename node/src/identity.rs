@@ -1,8 +1,8 @@
 //! The identity file, which ties a data directory to one node of one cluster.
 //!
-//! The file also holds the number of the node's latest startup, and the *incarnation* that identifies the node's log
-//! entries and ballots. It is readable text, and ends with a checksum to detect accidental edits. An update writes and
-//! syncs a temporary file, renames it, and syncs the directory.
+//! The file also holds the number of the node's latest startup, and the *incarnation*: a random number that is part of the IDs of the
+//! node's log entries and ballots, and that changes when the node may have lost data. The file is readable text, and ends with a checksum
+//! to detect accidental edits. An update writes and syncs a temporary file, renames it, and syncs the directory.
 //!
 //! Never include this file in a backup. Restored next to older data, it would let the node vote as if it remembered
 //! votes that it has lost.
@@ -38,8 +38,8 @@ pub struct Identity {
     pub start: u64,
     /// Whether the node has lost data and has not yet been readmitted as a voter.
     pub lost: bool,
-    /// Whether the store and the sequence file of this incarnation have been created. Until then, no write was acknowledged under
-    /// this incarnation.
+    /// Whether this incarnation's store has been created, together with the sequence file that detects a truncated store
+    /// (`store/sequence.rs`). While this is `false`, the node has acknowledged no write under this incarnation.
     pub prepared: bool,
     /// The *layout* that the data was written with: digests of the topology's regions, nodes and keyspaces
     /// ([`crate::settings::Names::layout`]).
@@ -120,8 +120,8 @@ impl Identity {
         }
     }
 
-    /// Returns the identity for a new store. It has a new incarnation, because log positions of the old incarnation may have been
-    /// used.
+    /// Returns the identity for a new store. It has a new incarnation, so that the new store's log entries cannot reuse the IDs of
+    /// entries that the old store had.
     pub(crate) fn for_new_store(self) -> Identity {
         Identity {
             incarnation: fresh_incarnation(),
@@ -306,7 +306,8 @@ mod tests {
     #[test]
     fn two_startups_from_the_same_file_get_different_numbers() {
         let (_dir, path, mut identity) = written();
-        // Use a start number far ahead of the clock, so that only the random part can make the next numbers differ.
+        // Use a start number far ahead of the clock, so that the clock has no effect. Only the random input of `next_start` can then make
+        // the two results differ.
         identity.start = u64::MAX / 2;
         identity.write(&path).unwrap();
         let copy = fs::read(&path).unwrap();

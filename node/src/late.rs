@@ -6,6 +6,9 @@
 //!
 //! The old store of an evicted node stays on disk until an operator deletes it. The store that a healing node has kept is
 //! deleted after the merge.
+//!
+//! A region is *evicted* when an operator decides to collect tombstones without it, because it has been down for a long time. Its stores
+//! may then hold rows that the other regions have deleted, so they cannot be used again.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -94,7 +97,8 @@ impl LateRowMerger {
             }
             let from = match Renewal::read(&aside.join(LATE)).map_err(StoreError::io("reading"))? {
                 Some(Ok(renewal)) => renewal.eviction.known,
-                // The time of the eviction is unknown, so merge everything that the region ever wrote.
+                // The file that says up to which time the other regions have this region's writes is missing or damaged, so merge
+                // everything that the region ever wrote.
                 Some(Err(_)) | None => Hlc::ZERO,
             };
             let MergeOutcome { merged, refused } = self
@@ -128,7 +132,7 @@ impl LateRowMerger {
     }
 
     /// Merges the writes that may have been lost when healing discarded damaged shards, from the copy of those shards in `aside`. It
-    /// first waits until the node is readmitted, because only then are the time ranges of those writes (*gaps*) known.
+    /// first waits until the node has recovered and votes again, because only then are the time ranges of those writes (*gaps*) known.
     async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
         self.until_writable().await;
         let gaps = self.driver.own_gaps();
@@ -159,7 +163,8 @@ impl LateRowMerger {
         mark_merged(aside)
     }
 
-    /// Merges those rows of one store that this region last changed during one of the `gaps`.
+    /// Merges those rows of one store that this region last changed during one of the `gaps`, the time ranges in which the cluster may
+    /// lack this region's writes.
     ///
     /// The progress is saved next to the store, so that few rows are merged twice. A second merge could restore a row that has
     /// since been deleted and whose tombstone has been collected.

@@ -28,13 +28,12 @@
 //! 7. The commit thread then *releases* the group: it passes the messages to `peers.rs` and sends the reply to the
 //!    waiting task, which returns it to the client.
 //!
-//! If the put needs answers from other nodes, because the region has several replicas or the level is `strong`, the
-//! core does not reply in the first step. The answers arrive through `peers/inbound.rs` as further events, and steps 5
-//! to 7 repeat until the core replies.
+//! If the put needs answers from other nodes, because the region has several replicas or the level is `strong`, the core does not reply
+//! to the first event. The answers arrive through `peers/inbound.rs` as further events, and steps 5 to 7 repeat until the core replies.
 //!
 //! # Invariants
 //!
-//! - Only the driver thread steps the core.
+//! - Only the driver thread passes events to the core.
 //! - A reply or message that depends on a write leaves the node only after that write is durable ([`driver`]).
 //! - A node serves nothing until it has checked its data directory for damaged metadata and lost data ([`open`]).
 //! - Every client request for data passes through `Edge::serve`, whatever its transport.
@@ -82,7 +81,7 @@
 //!
 //! Everything else:
 //!
-//! - `feed.rs`: shared readers for change streams.
+//! - `feed.rs`: cached log readers that the change streams of a keyspace share.
 //! - `health.rs`: the cluster's health, derived from the status of its nodes.
 //! - `metrics.rs`, `telemetry.rs`, `traces.rs`: metrics, logs and traces.
 //! - `mutant.rs`: deliberate bugs that tests must detect.

@@ -5,6 +5,9 @@
 //! A `Pipe` is a gRPC stream that carries many client requests (`grpc/pipe.rs`). The *driver* is the thread that runs
 //! the core, and a *group* is one of its group commits (`driver.rs`). A *feed* is a shared, cached reader of one
 //! keyspace's changes (`feed.rs`).
+//!
+//! A *step* is the core's handling of one event. A *consumer* is a change stream whose position the cluster stores. Its *slices* are
+//! subsets of the keyspace's shards, and *workers* are the clients that pull its changes (`service/streams/consumers.rs`).
 
 use std::time::Duration;
 
@@ -23,8 +26,8 @@ pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The largest encoded client reply or peer message, in bytes. It fits a value and its key, with headroom.
 pub const MESSAGE_BYTES_MAX: usize = hansa_proto::MESSAGE_BYTES_MAX;
 
-/// The longest etag that is accepted, in bytes. This version produces shorter etags. The etag of siblings lists every writer of the
-/// row, with about 10 bytes for each.
+/// The longest etag that is accepted, in bytes. This version produces shorter etags. The etag of a row with concurrent values (siblings)
+/// lists every writer of the row, with about 10 bytes for each.
 pub const ETAG_BYTES_MAX: usize = 4096;
 
 /// The longest page token, in bytes. It fits a storage key in which every byte is escaped, with headroom.
@@ -74,16 +77,16 @@ pub const NAME_BYTES_MAX: usize = hansa_backup::selection::NAME_BYTES_MAX;
 /// the driver is stuck.
 pub const DEADLINE_GRACE: Duration = Duration::from_millis(250);
 
-/// The longest time for a digest request, including its wait in the queue. Such a request reads all rows, and only one runs at a time.
-/// A caller may set a shorter deadline.
+/// The longest time for a request for digests (hashes of the rows of each shard), including its wait in the queue. Such a request reads
+/// all rows, and only one runs at a time. A caller may set a shorter deadline.
 pub const DIGEST_WITHIN: Duration = Duration::from_secs(300);
 
-/// Concurrent backup calls, each of which reads a shard or merges a page. Further calls wait. A read occupies a thread, and a merge
-/// has up to a thousand requests open. Each call also holds a few pages of up to about 2 MiB.
+/// Concurrent backup and restore calls, each of which reads a shard or merges a page of rows into the cluster. Further calls wait. A read
+/// occupies a thread, and a merge has up to a thousand requests open. Each call also holds a few pages of up to about 2 MiB.
 pub const BACKUP_CALLS_MAX: usize = 4;
 
-/// How long a page of a shard may wait for the client before the read is aborted. Until the last page is sent, the store must keep the
-/// old versions of overwritten records.
+/// How long a backup's read of a shard waits for the client to take the next page before it is aborted. The limit is needed because,
+/// until the last page is sent, the store must keep the old versions of overwritten records.
 pub const BACKUP_PAGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Streams open on one client connection at once, unary calls included.
@@ -99,12 +102,12 @@ pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 /// descriptors. A connection costs one descriptor, and up to [`CONNECTION_WINDOW_BYTES`] of unread data.
 pub const CLIENT_CONNECTIONS_MAX: usize = 16_384;
 
-/// Concurrent peer connections of one node. Further connections are closed. Each peer needs two: its link, and a link that is being
-/// replaced. Peers also get at most a quarter of the process's file descriptors.
+/// Concurrent peer connections of one node. Further connections are closed. Each peer needs two, because it may reconnect before its old
+/// connection is closed. Peers also get at most a quarter of the process's file descriptors.
 pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 
-/// Concurrent connections to metrics, `/healthz`, the console and the HTTP gateway. Further connections are closed. A sixteenth of them
-/// is reserved for `/healthz` and `/metrics`.
+/// Concurrent connections to metrics, `/healthz`, the console and the HTTP gateway. Further connections are closed. A sixteenth of this
+/// limit is reserved for `/healthz` and `/metrics`.
 pub const METRICS_CONNECTIONS_MAX: usize = 1024;
 
 /// How long a connection may occupy a slot that is reserved for `/healthz` and `/metrics`. This is Prometheus's default scrape timeout.
@@ -136,7 +139,7 @@ pub const HOT_KEYS_SAMPLE: u64 = 16;
 /// The time window in which hot keys are counted.
 pub const HOT_KEYS_WINDOW: Duration = Duration::from_secs(10);
 
-/// The number of keys that hot key detection counts at once. It always finds a key that appears in more than one in this many
+/// The number of keys that hot key detection counts at once. With 64 counters, it always finds a key that makes up more than 1/64 of the
 /// samples. Memory holds this many keys of up to 4 KiB, for both the current and the previous window.
 pub const HOT_KEYS_COUNTED: usize = 64;
 
@@ -198,7 +201,8 @@ pub const EVENTS_PER_TURN: usize = 256;
 /// rejected.
 pub const READS_DEFERRED_MAX: usize = 1024;
 
-/// The most steps in one group. When the open group is full, the driver takes no more events until it can hand the group over.
+/// The most steps in one group. When the group that is being filled reaches this limit, the driver takes no more events until it can pass
+/// the group to a commit thread.
 pub const GROUP_EVENTS_MAX: usize = 4096;
 
 /// The approximate size limit of one group's writes, in bytes. The step that crosses the limit is still included.
@@ -208,7 +212,8 @@ pub const GROUP_BYTES_MAX: usize = 4 << 20;
 /// which covers the hot rows of most workloads.
 pub const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 
-/// The most concurrent prefetch reads, each on its own thread. At 2 ms per read, that allows 32,000 reads a second.
+/// The most concurrent prefetch reads, each on its own thread. A prefetch loads the records that an event needs before its step, so that
+/// the driver does not wait for the disk. At 2 ms per read, that allows 32,000 reads a second.
 pub(crate) const PREFETCH_THREADS_MAX: usize = 64;
 
 /// The most scans, log reads for peers and shard transfers whose pages are prefetched at the same time. A page has about 1 MiB at
@@ -221,8 +226,9 @@ pub(crate) const PREFETCH_EVENT_BYTES_MAX: usize = 16 << 20;
 /// A limit on the prefetched bytes of all waiting events. Above it, an event loads records only if it is not waiting for an earlier event.
 pub(crate) const PREFETCH_AHEAD_BYTES_MAX: usize = 16 << 20;
 
-/// The most forwarded requests that may be served before an earlier one that waits for the disk. The limit is needed because the core
-/// remembers the numbers of the last 4096 requests of each peer, and drops an older request as a duplicate.
+/// The most requests, forwarded by a peer, that may overtake an earlier forwarded request while that request waits for the disk. The
+/// limit is needed because the core remembers the numbers of the last 4096 requests of each peer, and drops an older request as a
+/// duplicate.
 pub(crate) const FORWARDS_OVERTAKING_MAX: u64 = 2048;
 
 /// How often the driver probes a full disk for free space.
@@ -235,13 +241,15 @@ pub const MAILBOX_REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The approximate bytes of peer messages that may wait for the driver. Above this limit, the node stops reading its links.
 pub const MAILBOX_PEER_BYTES_MAX: usize = 64 << 20;
 
-/// The bytes that each waiting request or message counts in addition to its payload. This limits each queue to 16,384 items.
+/// The bytes that each waiting request or peer message is charged against the two limits above, in addition to its payload. This limits
+/// each queue to 16,384 items.
 pub const MAILBOX_EVENT_BYTES: usize = 4096;
 
 /// Groups handed to the commit thread and not yet synced.
 pub const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
-/// How often the sequence file, which lets startup detect a truncated store, is synced while no vote needs it.
+/// How often the sequence file is synced if no outgoing vote forces an earlier sync. That file holds a copy of the store's write counter,
+/// which lets startup detect a truncated store.
 pub const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most bytes that a `Pipe` adds to a reply, for the request's number and the reply's length.
@@ -289,7 +297,8 @@ pub const FEED_TAIL_BYTES: usize = 4 << 20;
 /// The most pages that a feed keeps in memory, including empty pages.
 pub const FEED_PAGES_MAX: usize = 4096;
 
-/// The number of notification slots in a feed. A reader of one key is woken by changes to any key that hashes to the same slot.
+/// The number of hash buckets through which a feed wakes waiting readers. A reader of one key is woken by changes to any key in the same
+/// bucket.
 pub const FEED_BELLS: usize = 1024;
 
 /// A feed ends after this long without a request.
@@ -307,7 +316,8 @@ pub const CONSUMER_NAME_BYTES_MAX: usize = 64;
 /// The default number of slices of a consumer.
 pub const CONSUMER_SLICES: u32 = 8;
 
-/// The most slices of a consumer. The longest cursors of all slices must fit into one value.
+/// The most slices of a consumer. A consumer stores one cursor per slice in a single value, so this many cursors of the maximum length
+/// must fit into a value.
 pub const CONSUMER_SLICES_MAX: u32 = 32;
 
 /// The default number of delivery attempts for a change. Together they take about 20 minutes.
@@ -325,7 +335,8 @@ pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);
 /// How often a member saves its progress while changes are being acknowledged.
 pub const CONSUMER_SAVED_EVERY: Duration = Duration::from_secs(1);
 
-/// How often an idle member saves, to renew its lease. The member leaves after this long without a pull.
+/// How often an idle member saves its progress, to renew its lease. The member gives up its slices if no worker has pulled from it for
+/// this long.
 pub const CONSUMER_RENEWED_EVERY: Duration = Duration::from_secs(5);
 
 /// A slice reads no further page while it has this many unfinished changes. This also limits the changes in one pull or one ack.
@@ -337,10 +348,11 @@ pub const CONSUMER_OPEN_BYTES: usize = 4 << 20;
 /// The changes in a pull that specifies no limit.
 pub const PULLED_DEFAULT: u32 = 100;
 
-/// The reason for a failed delivery is truncated to this many bytes.
+/// The reason that a worker gives for failing to process a change is truncated to this many bytes.
 pub const CONSUMER_WHY_BYTES: usize = 1024;
 
-/// How long a failing change may hold back a slice's position before it is parked. The change history is never shorter than 5 s.
+/// How long a failing change may keep a slice's position from advancing before it is *parked*: copied into a separate snapshot, so that
+/// the position can move past it. This is below the shortest time for which a node retains changes, which is 5 s.
 pub const PARKED_AFTER: Duration = Duration::from_secs(2);
 
 /// The size in bytes of the chunks in which a snapshot of parked changes is stored, one chunk per row. Chunks are needed because a
@@ -353,7 +365,7 @@ pub const PARKED_WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 /// How often a node looks for snapshots of parked changes that no consumer needs any more.
 pub const PARKED_SWEPT_EVERY: Duration = Duration::from_secs(10);
 
-/// Dead letters that a slice writes at once.
+/// The most dead letters (changes that have used up their delivery attempts) that a slice writes concurrently.
 pub const DEAD_LETTERS_AT_ONCE: usize = 32;
 
 /// The time to live of dead letters.
@@ -387,8 +399,8 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 /// replication delay.
 pub const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this many consecutive reads of a cluster-wide setting return an older version than the node uses, the node checks
-/// whether the cluster has lost that version.
+/// If this many consecutive reads of a cluster-wide setting return an older version than the node uses, the node checks whether the
+/// replicas have lost the newer version, and if so writes it back.
 pub const DEFAULT_LEVELS_OLDER: u32 = 5;
 
 /// The most attempts at a change of default levels or access rules that conflicts with concurrent changes.
@@ -417,17 +429,16 @@ pub const KEYSPACES_MAX: usize = 256;
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
 pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
 
-/// The most shards that one topology change may add. Every node creates them in one turn of its driver, which handles no other events
-/// meanwhile.
+/// The most shards that one topology change may add. Every node's driver creates them all at once, and handles no other events meanwhile.
 pub const SHARDS_ADDED_MAX: usize = 16_384;
 
-/// The most values that one topology change may set.
+/// The most `--set` values in one topology change.
 pub const TOPOLOGY_VALUES_MAX: usize = 4096;
 
-/// How long a node that waits to join stays listed after its last announcement.
+/// How long the cluster lists a new node as waiting to join, after that node last announced itself.
 pub const JOINING_KEPT_FOR: Duration = Duration::from_secs(10);
 
-/// How long a node tries to get a topology change decided.
+/// How long a node tries to get the cluster to agree on a topology change.
 pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
 
 /// How long the data of a dropped keyspace is kept. This gives operators time to notice an accidental drop.
@@ -439,7 +450,8 @@ pub const DROPPED_LOOK_EVERY: Duration = Duration::from_secs(60);
 /// The most shards in one keyspace.
 pub const SHARDS_MAX: u16 = 4096;
 
-/// Late writes of an evicted region that are merged concurrently.
+/// The most *late writes* that are merged back into the cluster concurrently. A late write is an acknowledged write that may exist only
+/// in an outdated store, which a node has replaced (`late.rs`).
 pub const LATE_ROWS_AT_ONCE: usize = 64;
 
 /// Rows of an outdated store that are scanned for late writes in one pass. A pass takes well under a second, and shutdown waits for it.
@@ -451,7 +463,7 @@ pub const LATE_STORE_RETRY: Duration = Duration::from_secs(10);
 /// The pause before retrying a late write that cannot be merged yet.
 pub const LATE_ROWS_RETRY: Duration = Duration::from_secs(1);
 
-/// How long an eviction request waits for the node's status to show the eviction.
+/// How long an operator's request to evict a region waits for the node's status to show the eviction.
 pub const EVICTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The timeout of a key provider's command. A cloud key service answers much faster, even with retries.
@@ -476,7 +488,7 @@ pub const ROLES_MAX: usize = 256;
 /// The most grants in one role. Each request is checked against all grants of its user.
 pub const GRANTS_MAX: usize = 64;
 
-/// The most tokens of one user. Several are allowed so that they can be rotated.
+/// The most access tokens of one user. Several are allowed so that they can be rotated.
 pub const TOKENS_MAX: usize = 8;
 
 /// The lowest value of a user's `offline` setting, which limits how long a node serves the user without confirming the access
@@ -492,8 +504,8 @@ pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// How often request counts are written to the audit log. A kill loses the counts of up to one interval.
 pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often a node records the end positions of other nodes' audit logs. It does so for the nodes in its own region and in all
-/// single-node regions.
+/// How often a node records in its audit log where other nodes' audit logs end, so that a truncation of those logs can be detected. It
+/// does so for the nodes in its own region and in all single-node regions.
 pub const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Combinations of user, region, call, keyspace and outcome that are counted separately in one interval. The rest count as `others`.
@@ -505,7 +517,8 @@ pub const AUDIT_FILE_BYTES: u64 = 64 << 20;
 /// Files of the audit log that are kept: 4 GiB.
 pub const AUDIT_FILES_MAX: usize = 64;
 
-/// How long a node caches the encryption key of a data subject. An erasure waits this long, so that all cached copies expire.
+/// How long a node caches the encryption key of a *data subject*: a partition key whose values have their own encryption key. An erasure
+/// destroys that key and then waits this long, so that all cached copies expire.
 pub const SUBJECT_KEY_LEASE: Duration = Duration::from_secs(5);
 
 /// The most keys of data subjects that a node caches.
@@ -515,7 +528,7 @@ pub const SUBJECT_KEYS_MAX: usize = 65_536;
 /// not needed, because one record is already a violation.
 pub const FOREIGN_RECORDS_COUNTED: u64 = 1000;
 
-/// How often a node that rejects users because it lacks the access rules requests the rules from a quorum.
+/// How often a node that does not know the access rules retries reading them from a quorum. It rejects users until it succeeds.
 pub const ACCESS_ASKED_EVERY: Duration = Duration::from_millis(200);
 
 /// How long a request waits for the access rules if they are likely to arrive soon.

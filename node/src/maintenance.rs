@@ -50,7 +50,7 @@ impl Compactions {
         lock(&self.0).made += 1;
     }
 
-    /// Returns whether a requested compaction has not finished yet, and the result of the last requested compaction that has.
+    /// Returns whether a requested compaction has not finished yet, and the result of the last requested compaction that has finished.
     pub(crate) fn progress(&self) -> (bool, Option<Compacted>) {
         let requests = lock(&self.0);
         (requests.served < requests.made, requests.last.clone())
@@ -223,7 +223,7 @@ fn reclaim(store: &dyn Store, proceed: &mut dyn FnMut() -> bool) -> (bool, Compa
     )
 }
 
-/// The writes of the current interval, which decide whether a compaction continues.
+/// Measures the bytes written in the current `MAINTENANCE_INTERVAL`. A running compaction pauses if they reach `QUIET_BYTES`.
 struct Load {
     written_before: u64,
     since: Instant,

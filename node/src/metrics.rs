@@ -156,7 +156,8 @@ pub const METRICS: &[Described] = &[
     row("hansa_store_healed", "gauge", "directories", "", "Times that the node has replaced damaged files, counted by the damaged-* directories that it still has"),
 ];
 
-/// The metrics of version 0.1.0. The length is part of this constant's type, so new metrics are appended to [`METRICS`] only.
+/// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
+/// are appended only to [`METRICS`].
 #[doc(hidden)]
 pub const TABLE: [Described; 56] = match METRICS.first_chunk::<56>() {
     Some(released) => *released,
@@ -275,8 +276,8 @@ impl DiskWaitTimer {
     }
 }
 
-/// The counters for one direction of one link. They are cached, because looking them up by label costs more than all other work on a
-/// small message.
+/// The counters for the messages to or from one peer. They are cached, because looking them up by label costs more than all other work on
+/// a small message.
 pub struct Traffic {
     bytes: Counter,
     messages: Family<PeerLabels, Counter>,
@@ -540,18 +541,18 @@ impl Metrics {
         put(registry, "hansa_repair_bytes_total", &self.repair_bytes);
     }
 
-    /// A `Kv.Pipe` stream was opened (`1`) or closed (`-1`).
+    /// Records that a client's request stream (`Kv.Pipe`) was opened (`by` is 1) or closed (`by` is -1).
     pub fn pipes(&self, by: i64) {
         self.pipes.inc_by(by);
     }
 
-    /// A connection of a listener was accepted (`1`) or closed (`-1`).
+    /// Records that a connection of a listener was accepted (`by` is 1) or closed (`by` is -1).
     pub fn connections(&self, listener: &'static str, by: i64) {
         let open = self.connections.get_or_create(&[("listener", listener)]);
         open.inc_by(by);
     }
 
-    /// A connection was closed because the listener has too many.
+    /// Counts a connection that was closed because its listener had reached the connection limit.
     pub fn connection_refused(&self, listener: &'static str) {
         let refused = self
             .connections_refused
@@ -645,7 +646,7 @@ impl Metrics {
         self.move_stage.set(stage.unwrap_or(0));
     }
 
-    /// Records the stored format that the node writes.
+    /// Records the version of the storage format in which the node writes new records.
     pub fn writes_format(&self, format: u8) {
         self.format_written.set(format.into());
     }
@@ -671,7 +672,7 @@ impl Metrics {
         self.disk_timer().silent_for(Instant::now())
     }
 
-    /// Poisoning is harmless: each change of the timer is a single call.
+    /// Locks the timer. Mutex poisoning is ignored, because each update is a single call that leaves the timer valid.
     fn disk_timer(&self) -> MutexGuard<'_, DiskWaitTimer> {
         self.disk_timer
             .lock()

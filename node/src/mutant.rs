@@ -3,6 +3,8 @@
 //!
 //! In a build with the `mutants` feature, `choose` enables one mutant for the whole process. Without the feature,
 //! `DiskRules::broken` is `false` at compile time.
+//!
+//! A *step* is the core's handling of one event, and a *group commit* makes the writes of many steps durable with one sync (`driver.rs`).
 
 use hansa_consistency::mutants::Rules;
 

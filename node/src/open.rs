@@ -5,6 +5,11 @@
 //! locally, and gives a replacement store a new incarnation. The core detects other losses with the help of peers, and
 //! recovers the data (`docs/internals/membership.md`).
 //!
+//! The *store sequence* is a counter in the store that increases as the node writes. The *sequence file* holds a copy of it, so a store
+//! whose counter is lower than that copy has lost its newest writes. A region is *evicted* when an operator decides to collect tombstones
+//! without it, which makes the stores of its nodes *outdated*. A node *heals* itself by replacing damaged tables with data from its
+//! peers.
+//!
 //! # The data directory
 //!
 //! ```text
@@ -44,8 +49,8 @@
 //! | An unavailable key provider | The node waits for the provider. |
 //! | A path or record that the operating system does not let the node read | Always an error |
 //!
-//! `new_store` creates every new store, and a store that replaces another always has a new incarnation. The identity
-//! file records a data loss until the node is readmitted, so a restart does not hide the loss.
+//! `new_store` creates every new store, and a store that replaces another always has a new incarnation. The identity file records a data
+//! loss until the node has recovered and may vote again, so a restart does not hide the loss.
 //!
 //! Read this file first, then `open/check.rs` for the records that startup verifies, `open/heal.rs` for damaged tables,
 //! `open/renewal.rs` for the restart after an eviction, and `open/key_provider.rs` for the wait for the key provider.
@@ -105,11 +110,11 @@ pub struct Node {
     pub replica: Replica,
     /// The replica's configuration.
     pub config: Config,
-    /// The startup parameters that the replica was opened with.
+    /// The values from the identity file that the replica was opened with: the incarnation, the startup number and whether data was lost.
     pub opened: Opened,
     /// The store. All of its contents are durable.
     pub store: Arc<dyn Store>,
-    /// The sequence file, which is not ahead of the store.
+    /// The sequence file. Its copy of the store sequence has been checked not to exceed the store's own counter.
     pub sequence: SequenceFile,
     /// The node's identity.
     pub identity: Identity,
@@ -206,17 +211,17 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
     })
 }
 
-/// Checks the data directory, and opens the replica on it. A new start number is made durable before anything is opened. The call
-/// blocks while it reads the whole store. Once `stop` is set, it soon returns [`OpenError::Stopped`], but it cannot interrupt the
-/// engine's own recovery.
+/// Checks the data directory, and opens the replica on it. The identity file gets a new startup number, which is made durable before the
+/// store is opened. The call blocks while it reads the whole store. Once `stop` is set, it soon returns [`OpenError::Stopped`], but it
+/// cannot interrupt the engine's own recovery.
 ///
 /// # Errors
-/// See [`OpenError`]. Only the start number and the engine's own recovery may have changed the directory.
+/// See [`OpenError`]. After an error, the only changes to the directory are the new startup number and the engine's own recovery.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
     open_with(plan, None, Verification::Full, &Healing::Never, stop)
 }
 
-/// Like [`open`], but verifies only as much as `verification` requires, heals damaged tables, and encrypts the store if there is a
+/// Like [`open`], but verifies only as much as `verification` requires, heals damaged tables, and encrypts the store if there is a key
 /// provider. Waits while the provider is unavailable.
 pub(crate) fn open_with(
     plan: Plan<'_>,
@@ -372,7 +377,8 @@ fn as_found(
     new_store(plan, keys, identity, renewal.as_ref(), aside)
 }
 
-/// Creates the missing data keys. If every record was read, also discards the keys that no record uses.
+/// Creates the missing data keys, which encrypt the store's records. If every record was read, also discards the keys that no record
+/// uses.
 fn tend_keys(plan: Plan<'_>, keys: Keys<'_>, is_verified: bool) -> Result<(), OpenError> {
     // Keep all keys while an old store has rows to merge (`late.rs`), because startup has not read its records, which still need their
     // keys.
@@ -646,7 +652,7 @@ fn open_replica(
 /// Creates a store for the identity's incarnation, and sets aside any existing store. Every new store is created here. It is empty,
 /// except for the records that are carried over from an outdated store.
 ///
-/// The identity is written first, and marked as unprepared. After a crash at any point, the next startup comes here again and never
+/// The identity is written first, with `prepared` set to `false`. After a crash at any point, the next startup comes here again and never
 /// mistakes the new store for the old store.
 fn new_store(
     plan: Plan<'_>,
@@ -692,8 +698,9 @@ fn new_store(
     })
 }
 
-/// Chooses the directory to which the current store moves. If `wanted` already holds an outdated store, the current store is an
-/// unfinished new store or a restored copy, and is quarantined.
+/// Chooses the directory to which the current store moves: `wanted` if it is given, or else a quarantine directory. If `wanted` already
+/// holds a store, an earlier startup has moved the old store there. The current store is then an unfinished new store or a restored copy,
+/// and is quarantined.
 fn place_aside(
     plan: Plan<'_>,
     identity: &Identity,

@@ -5,10 +5,9 @@
 //! therefore stops only one of the two links. A broken link is redialed after a jittered pause that doubles up to
 //! [`RECONNECT_PAUSE_MAX`](crate::limits::RECONNECT_PAUSE_MAX).
 //!
-//! Sending never blocks the driver, and delivery is not guaranteed, because the core tolerates message loss. Each link
-//! has a bounded queue, its *outbox*. Messages that do not fit are dropped and counted. A message that exceeds the
-//! wire's size limit would break the link after every reconnection, so it is measured first, and then dropped, counted
-//! and logged with its kind.
+//! Sending never blocks the *driver*, the thread that runs the core, and delivery is not guaranteed, because the core tolerates message
+//! loss. Each link has a bounded queue, its *outbox*. Messages that do not fit are dropped and counted. A message that exceeds the wire's
+//! size limit would break the link after every reconnection, so it is measured first, and then dropped, counted and logged with its kind.
 //!
 //! # Reading order
 //!
@@ -65,7 +64,7 @@ pub struct Outboxes {
     metrics: Arc<Metrics>,
     oversized: Oversized,
     border: Derived<Border>,
-    /// The handshake state, which knows the stored format that all nodes can read. It is set when the links start.
+    /// The handshake state, which tracks the newest format version that all nodes can read. It is set when the links start.
     greeting: OnceLock<Arc<Greeting>>,
 }
 
@@ -122,7 +121,7 @@ impl Oversized {
     }
 
     fn is_news(&self, kind: &'static str, now: Instant) -> bool {
-        // Poisoning is harmless: each change is one insertion.
+        // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the map invalid.
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let last = logged.get(kind);
         let news =
@@ -159,7 +158,8 @@ impl PeerSender for Outboxes {
         };
         let bytes = frame.encoded_len();
         let id_bytes = ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes);
-        // The request IDs are sent as a difference, which can list both removed and added entries. Reserve twice their size.
+        // The message's table of request IDs is sent as a difference from an earlier table (`request_ids.rs`). That difference can list
+        // both removed and added entries, so allow for twice the table's size.
         if bytes + 2 * id_bytes > MESSAGE_BYTES_MAX {
             self.metrics.message(to, Direction::Oversized, kind, bytes);
             self.oversized.note(to, kind, bytes);
@@ -185,7 +185,7 @@ impl PeerSender for Outboxes {
 
 /// Maintains a link for every outbox.
 pub(crate) struct Dialler {
-    /// The addresses that replace the topology's, by node name.
+    /// The `dial` setting: addresses that override the peer addresses in the topology, by node name.
     pub(crate) addresses: BTreeMap<String, String>,
     /// The topology in the node's own file.
     pub(crate) file: TopologySettings,

@@ -42,8 +42,9 @@ pub fn permits(names: &Names, keyspace: KeyspaceId, region: RegionId) -> bool {
     !is_restricted || names.holders(keyspace).contains(&region)
 }
 
-/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. A call that reads or writes
-/// values that are encrypted per data subject must also satisfy the restriction of the keyspace that holds their encryption keys.
+/// Returns the keyspace whose restriction forbids a call, given the regions of the node and the caller. If a keyspace's values are
+/// encrypted with keys that another keyspace holds (`encrypted_by`), a call that reads or writes those values must satisfy the
+/// restrictions of both keyspaces.
 pub fn barred_by(names: &Names, need: Need<'_>, regions: [RegionId; 2]) -> Option<KeyspaceId> {
     let (id, _) = need.rows?;
     let mut needed = names
@@ -69,7 +70,7 @@ pub struct Statement {
     pub at: u64,
     /// The time at which the node started, in Unix seconds. The counters cover the time since then.
     pub since: u64,
-    /// The value that the caller asked the node to include.
+    /// A nonce that the caller chose, which shows that the statement was made for this request.
     pub challenge: String,
     /// The restricted keyspaces by name.
     pub keyspaces: BTreeMap<String, Whereabouts>,
@@ -88,7 +89,8 @@ pub struct Whereabouts {
     pub refused: u64,
 }
 
-/// Checks the messages between a node and its peers. It never drops a message if all nodes are honest and have the same topology.
+/// Drops any message between a node and its peers that would violate a keyspace's restriction. It never drops a message if all nodes are
+/// honest and have the same topology.
 pub(crate) struct Border {
     names: Arc<Names>,
     here: RegionId,

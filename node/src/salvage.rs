@@ -149,7 +149,8 @@ impl Source {
         self.names.cluster_id()
     }
 
-    /// The shards that the node holds, except those with the keys of data subjects, which no backup may contain.
+    /// The shards that the node holds, except those of the system keyspace and of keyspaces that hold the encryption keys of data
+    /// subjects (`subjects.rs`). A backup must not contain those keys, because it could then undo an erasure.
     fn held(&self) -> BTreeSet<ShardId> {
         let (names, none) = (&self.names, Moves::default());
         let is_held = |shard: &ShardId| {
@@ -271,7 +272,8 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// The next row of a shard with its state and its newest ballot. The state is the accepted value if the family is `Slot`.
+    /// The next row of a shard with its state and its newest ballot. In the family `Slot`, which holds the acceptor state of strong
+    /// writes, the returned state is the value that this node has accepted for the row.
     fn next(
         &mut self,
         family: Family,

@@ -1,15 +1,15 @@
 //! The scrub: verifies the checksums of all files and records in the background.
 //!
-//! Startup verifies only the metadata of a large store (`open/check.rs`), and requests verify only the records that they
-//! read. The scrub finds damage in all other records, while the other replicas are still intact. It runs on its own
-//! thread and never waits for the driver.
+//! Startup verifies only the metadata of a large store (`open/check.rs`), and requests verify only the records that they read. The scrub
+//! finds damage in all other records, while the other replicas are still intact. It runs on its own thread and never waits for the
+//! driver, the thread that runs the core.
 //!
 //! # Pace
 //!
 //! A *pass* first reads every byte of the engine's tables, including their indexes and filters (`scrub/files.rs`). It then reads all
-//! records in batches. One pass starts per period, and is paced to take that period. A small store
-//! finishes early, because a pass reads at least [`BYTES_PER_SECOND_MIN`]. A slow disk finishes late, because a pass
-//! reads for at most a tenth of the time. The file `DATA/scrub` lets a pass resume after a restart.
+//! records in batches. One pass starts in each configured scrub period, and is paced to take that period. A small store finishes early,
+//! because a pass reads at least [`BYTES_PER_SECOND_MIN`]. A slow disk finishes late, because a pass reads for at most a tenth of the
+//! time. The file `DATA/scrub` lets a pass resume after a restart.
 //!
 //! # Damage
 //!
@@ -68,12 +68,13 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after the operating system has rejected a read.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How many bytes of the position are saved. They identify a shard, and contain nothing of a user's key.
+/// How many bytes of the pass's current storage key are saved in the progress file. They identify a shard, and contain nothing of a
+/// user's key.
 const SAVED_KEY_BYTES: usize = 4;
 
 /// The inputs of the scrub.
 pub(crate) struct ScrubParts {
-    /// Weak, so that an idle scrub does not keep the store open.
+    /// The store. The reference is weak, so that an idle scrub does not keep the store open.
     pub(crate) store: Weak<dyn Store>,
     pub(crate) dir: PathBuf,
     pub(crate) period: Duration,
@@ -113,7 +114,8 @@ struct Progress {
     from: Vec<u8>,
     /// The bytes of keys and values that the current pass has read.
     bytes: u64,
-    /// The bytes that the previous pass read. The engine reports only the compressed size.
+    /// The bytes that the previous pass read. They estimate the size of this pass better than the engine can, because the engine reports
+    /// only the compressed size.
     previous_bytes: u64,
     /// When the previous pass ended, in Unix seconds, or 0 if no pass has ended yet.
     completed: u64,
@@ -197,7 +199,7 @@ impl Progress {
                 }
             };
             self.bytes = self.bytes.saturating_add((key.len() + value_bytes) as u64);
-            // The lowest key after this key.
+            // Continue at the lowest key after this key, which is this key plus a zero byte.
             self.from.clear();
             self.from.extend_from_slice(key);
             self.from.push(0);

@@ -30,6 +30,9 @@
 //!
 //! Read this file first, then `server/rpc.rs` for that runtime, and `server/connections.rs` for connection limits and
 //! TLS handshakes.
+//!
+//! The *driver* is the thread that runs the core, and the *scrub* verifies the store in the background. A region is *evicted* when an
+//! operator decides to collect tombstones without it, so the stores of its nodes may hold rows that were deleted elsewhere.
 
 mod connections;
 mod rpc;
@@ -426,7 +429,8 @@ async fn close(store: Arc<dyn Store>) {
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     };
-    // If another reference kept the store open, the next startup would report that the store is in use.
+    // Wait for the other references to be dropped. If one of them kept the store open, the next startup would report that the store is in
+    // use.
     let _ = timeout(STOP_WITHIN, only_holder).await;
     let _ = tokio::task::spawn_blocking(move || drop(store)).await;
 }

@@ -1,7 +1,7 @@
 //! Request handling, independent of the transport.
 //!
-//! This layer lies between the transports (`grpc/`, `http/`) and the driver. It authorizes requests, converts them to
-//! requests of the core, and builds the replies. It also implements features that are built on top of the core's
+//! This layer lies between the transports (`grpc/`, `http/`) and the *driver*, the thread that runs the core. It authorizes requests,
+//! converts them to requests of the core, and builds the replies. It also implements features that are built on top of the core's
 //! operations, such as named consumers and encryption per data subject.
 //!
 //! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge` and owns one
@@ -140,7 +140,7 @@ impl Edge {
         );
     }
 
-    /// The current topology. Its IDs keep their meaning in all later topologies.
+    /// The current topology. An ID that is looked up in it, such as a keyspace's ID, keeps its meaning in all later topologies.
     pub(crate) fn names(&self) -> Arc<Names> {
         self.names.get()
     }
@@ -155,7 +155,7 @@ impl Edge {
         self.safeguards().is_joining
     }
 
-    /// Whether this node is in a witness region, which does not serve clients.
+    /// Whether this node is in a *witness* region, which stores rows and votes but does not serve clients.
     fn is_witness(&self, names: &Names) -> bool {
         names.is_witness(names.region_of(self.node))
     }
@@ -171,7 +171,7 @@ impl Edge {
         }
     }
 
-    /// Rejects a client's request if this node is a witness.
+    /// Rejects a client's request if this node is a witness, which only stores rows and votes.
     fn check_not_witness(&self, names: &Names) -> Result<(), Failure> {
         match self.is_witness(names) {
             true => Err(Failure::closed("a witness and does not serve clients")),

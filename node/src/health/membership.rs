@@ -1,4 +1,7 @@
 //! The members of a cluster and their right to vote, according to the newest configuration among the status replies.
+//!
+//! The *configuration* is the versioned topology on which the nodes agree. Each node reports one of three states: `asking` while its
+//! peers confirm its store after startup, `voting` in normal operation, or `lost` while it recovers lost data.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +41,8 @@ impl<'a> Membership<'a> {
         let replies: Vec<&StatusReply> = replies.collect();
         let candidates = replies.iter().copied().filter(|it| !it.removed);
         // Rank the replies to find the newest configuration. Nodes in the state `asking` rank lowest, because a node that has not been
-        // added yet stays in that state and reports its own topology file. The number of peers breaks ties, because version 0.1.0
-        // reports neither its configuration version nor its removal, but a removed node has no peers.
+        // added yet stays in that state and reports its own topology file. The number of peers breaks ties, because version 0.1.0 reports
+        // neither its configuration version nor its removal, and the only sign of its removal is that it lists no peers.
         let rank = |it: &StatusReply| {
             let is_admitted = it.standing() != Standing::Asking;
             (
@@ -93,8 +96,8 @@ impl<'a> Membership<'a> {
         }
     }
 
-    /// Returns the name of the state of the node that sent a reply. The name also depends on the node's role, because a node with an
-    /// intact store reports `Voting` even if no quorum includes it.
+    /// Returns the state to display, such as `voting` or `joining`, for the node that sent a reply. The name also depends on the node's
+    /// role, because a node with an intact store reports `Voting` even if no quorum includes it.
     pub fn state_of(&self, reply: &StatusReply) -> &'static str {
         match (reply.standing(), self.role_of(reply)) {
             (_, Role::Removed) => "removed",
@@ -117,8 +120,8 @@ impl<'a> Membership<'a> {
         members
     }
 
-    /// Returns the nodes that strong requests need a quorum of. In the `joint` stage of rebalancing, requests need a quorum of the
-    /// previous nodes, which are returned first, and also a quorum of the next nodes.
+    /// Returns the nodes from which strong requests need a quorum. In the `joint` stage of rebalancing, requests need two quorums: one of
+    /// the old voters, which are returned first, and one of the new voters. In other stages, the second result is `None`.
     pub(super) fn voters(&self) -> (NodesByName<'a>, Option<NodesByName<'a>>) {
         let Some(newest) = self.newest else {
             return (NodesByName::new(), None);

@@ -8,7 +8,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, H
 use axum::response::Redirect;
 use axum::routing::get;
 
-/// Path, type and text of each file.
+/// The URL path, content type and contents of each file.
 const FILES: [(&str, &str, &str); 11] = [
     (
         "/ui",

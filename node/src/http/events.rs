@@ -140,7 +140,8 @@ fn go_on(request: &mut Request, cursor: Value) {
     request.insert("cursor".into(), cursor);
 }
 
-/// Returns the event for an outcome, and the next request. Compact JSON never contains a line break, whatever the data is.
+/// Returns the event for the outcome of a request, and the next request unless the outcome is an error. A stored value cannot end the
+/// event early, because compact JSON never contains a line break.
 fn event(
     gateway: &Gateway,
     outcome: Result<Value, Failure>,

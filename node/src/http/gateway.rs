@@ -1,4 +1,4 @@
-//! The calls of `hansa.v1` as JSON over HTTP, with the same requests, levels, tokens and receipts as over gRPC.
+//! The calls of `hansa.v1` as JSON over HTTP, with the same requests, consistency levels, session tokens and replies as over gRPC.
 //!
 //! For example, `POST /v1/kv/get` takes the request of `Kv.Get`. A failure is returned as a `hansa.v1` `Error`, with
 //! the HTTP status that corresponds to its code.
@@ -43,7 +43,7 @@ pub(super) async fn call(
     let served = match (service.as_str(), parse(body)) {
         (_, Err(failure)) => Err(failure),
         ("kv", Ok(_)) if call == "request_id" => gateway.edge.new_request_id().map(|id| {
-            // Strings, because JavaScript would round these numbers.
+            // Send the 64-bit numbers as strings, because JavaScript would round them.
             let (session, issued_hlc) = (id.session.to_string(), id.issued_hlc.to_string());
             json!({"session": session, "seq": id.seq, "issued_hlc": issued_hlc})
         }),
@@ -147,8 +147,8 @@ impl Gateway {
         }
         // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
-        // Parse the request as the body of a request on the streaming call `Kv.Pipe`, so that every call that a Pipe supports is also
-        // served here.
+        // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each
+        // key-value call, so the gateway serves all of them without a list of its own.
         let piped = self
             .messages
             .read::<v1::PipeRequest>("PipeRequest", json!({ call: request }));

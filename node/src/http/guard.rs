@@ -2,10 +2,10 @@
 //!
 //! - Cross-site request forgery: a page can submit a plain form to any server. Calls must therefore have the content
 //!   type `application/json`, for which a browser first sends a preflight request, which the node rejects.
-//! - DNS rebinding: a page can point its own host name at this node, and the browser then treats both as one origin. A
-//!   request from a page must therefore address the node by IP address or as `localhost`. Browsers add an `Origin`
-//!   header to every request from a page, except a same-origin `GET`. For the `GET` paths `/v1/changes` and `/v1/rows`,
-//!   the rule therefore applies to all clients.
+//! - DNS rebinding: a page can point its own host name at this node, and the browser then treats both as one origin. A request from a
+//!   page must therefore address the node by IP address or as `localhost`. Browsers add an `Origin` header to every request from a page,
+//!   except a same-origin `GET`. For the `GET` paths `/v1/changes` and `/v1/rows`, the node cannot tell a page from other clients, so it
+//!   requires an IP address or `localhost` from all of them.
 //!
 //! The settings `allowed_hosts` and `allowed_origins` add exceptions. Responses to an allowed origin have the headers of
 //! [CORS](https://fetch.spec.whatwg.org/#http-cors-protocol).

@@ -55,8 +55,8 @@ pub(super) async fn wrong_method(Path((service, call)): Path<(String, String)>) 
     answer
 }
 
-/// Returns an error that names the HTTP port to users who reach a gRPC port with a browser or `curl`. This also blocks requests
-/// from websites: gRPC needs HTTP/2, which browsers use only with TLS.
+/// Middleware for a gRPC port. A request that is not HTTP/2, typically from a browser or `curl`, gets an error that points to the HTTP
+/// port. This also blocks requests from websites: gRPC needs HTTP/2, which browsers use only with TLS.
 pub(crate) async fn only_grpc(request: Request, next: Next) -> Response {
     if request.version() == Version::HTTP_2 {
         return next.run(request).await;

@@ -16,7 +16,7 @@ use crate::access::Credentials;
 #[derive(Clone, Debug)]
 pub(crate) struct Accepted {
     pub(crate) shown: Credentials,
-    /// Whether the connection has a place in the reserve.
+    /// Whether the connection was accepted into the reserve.
     pub(crate) is_reserved: bool,
 }
 

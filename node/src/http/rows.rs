@@ -45,8 +45,8 @@ pub(super) async fn get(
     let known = headers.get_all(IF_NONE_MATCH).into_iter();
     let mut known = known.flat_map(|it| it.to_str().unwrap_or_default().split(','));
     let is_known = known.any(|it| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag);
-    // The etag is weak, because the receipt differs between replies. A cache must revalidate each time, or the consistency level
-    // would not hold.
+    // The etag is weak, because two replies for the same version of a row differ in their metadata, such as the reported staleness. A
+    // cache must revalidate each time, or the consistency level would not hold.
     let head = [
         (ETAG, format!("W/{tag}")),
         (CACHE_CONTROL, "private, no-cache".to_owned()),

@@ -16,7 +16,7 @@ use super::*;
 use crate::grpc::tests::{Running, run};
 use crate::json::Messages;
 
-/// One region, one node, a keyspace of each type.
+/// A topology with one region, one node and a keyspace of each value type.
 const TOPOLOGY: &str = include_str!("tests/topology.toml");
 /// The calls and their expected replies. The file's header explains the format.
 const SUITE: &str = concat!(
@@ -94,7 +94,7 @@ impl Way {
     }
 }
 
-/// Sends the body of a Pipe request as a unary call.
+/// Sends a request as the unary gRPC call that matches its variant.
 async fn unary(kv: &mut KvClient<Channel>, body: Ask) -> Result<Reply, tonic::Status> {
     Ok(match body {
         Ask::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
@@ -367,7 +367,7 @@ fn assert_contains(response: &str, parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn events_report_every_error_to_a_browser_as_an_event() {
+async fn event_stream_reports_every_error_to_a_browser_as_an_event() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     let stream = [" 200 ", "x-accel-buffering: no", "event: refused"];

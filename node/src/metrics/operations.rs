@@ -54,7 +54,7 @@ impl Metrics {
         let name = self.keyspaces.get(index).and_then(|it| it.get());
         let list = &self.used_series.0[name.map_or(KEYSPACES_MAX, |_| index)];
         let labels = [command, level, outcome];
-        // Poisoning is harmless: each change is one insertion.
+        // Ignore lock poisoning: the only update is a single insertion, so a panic cannot leave the list invalid.
         let used = list.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(series) = used.iter().find(|it| it.labels == labels) {
             series.record(took);

@@ -18,7 +18,7 @@ impl Kinds {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<&'static str>> {
-        // Poisoning is harmless: each change is one insertion.
+        // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the set invalid.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -30,7 +30,7 @@ fn with(labels: &PeerLabels, name: &'static str, value: &str) -> PeerLabels {
 }
 
 impl Metrics {
-    /// Counts messages that go to a peer or come from it. The counters of a removed node are not exported.
+    /// Returns the counters for the messages to or from a peer. If the peer has left the cluster, the counters are not exported.
     pub fn traffic(&self, peer: NodeId, direction: Direction) -> Traffic {
         let names = self.names.get();
         let labels = with(&peer_labels(&names, peer), "direction", direction.name());

@@ -18,7 +18,8 @@ pub(crate) struct SecurityMetrics {
     refused: Family<PeerLabels, Counter>,
 }
 
-/// Counters for the data of a restricted keyspace that passes between this node and a region.
+/// Counters for the messages between this node and one region that carry data of a *restricted* keyspace, which must stay within its own
+/// regions.
 pub(crate) struct Crossing {
     pub(crate) sent_bytes: Counter,
     pub(crate) refused: Counter,

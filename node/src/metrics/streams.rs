@@ -72,7 +72,8 @@ impl StreamMetrics {
             .set(status.stable_behind.as_secs() as i64);
     }
 
-    /// Replaces the metrics of all consumers. Each consumer comes with the lag of its position in milliseconds.
+    /// Replaces the metrics of all consumers. Each entry of `all` has a consumer's status, and how far its saved stream position lags
+    /// behind, in milliseconds.
     pub(crate) fn consumers(&self, all: &[(v1::ConsumerStatus, u64)]) {
         self.position_lag.clear();
         self.lag.clear();

@@ -1,4 +1,7 @@
 //! Metrics for the two background checks of stored data: the scrub and repair.
+//!
+//! The *scrub* verifies the checksums of this node's files and records (`scrub.rs`). *Repair* compares this node's rows with those of its
+//! peers, and fixes the rows that differ.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,7 +21,8 @@ use crate::lock::lock;
 /// The shortest time for which the result of a check of the files counts as recent.
 const VERDICT_RECENT_MIN: Duration = Duration::from_secs(8);
 
-/// A result also counts as recent for this multiple of the check's duration, so that checks take little of the disk's time.
+/// A result stays recent for `VERDICT_RECENT_MIN` plus this multiple of the check's duration, so that repeated checks take little of the
+/// disk's time.
 const VERDICT_RECENT_FACTOR: u32 = 20;
 
 /// The result of a check of all tables.

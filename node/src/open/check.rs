@@ -1,12 +1,12 @@
 //! Decides which records the node verifies at startup.
 //!
-//! Startup normally reads only the column family `meta`, whose size does not depend on the number of rows. It holds the
-//! state that every vote depends on: the store's write counter, the clock's upper bound, the positions and agreed ends
-//! of the replication logs, and the configuration.
+//! Startup normally reads only the column family `meta`, whose size does not depend on the number of rows. It holds the state that every
+//! vote depends on: the store's write counter, an upper bound of the node's clock, the state of each replication log, and the cluster's
+//! configuration.
 //!
-//! The other families grow with the data, and are safe to verify later. A vote on a row first reads the row's acceptor
-//! state, and every read verifies a checksum. A damaged record therefore never leads to a vote or to a reply with wrong
-//! data. The scrub (`scrub.rs`) finds damage in records that no request reads.
+//! The other families grow with the data, and are safe to verify later. A vote on a row first reads the row's acceptor state, and every
+//! read verifies a checksum. A damaged record therefore never leads to a vote or to a reply with wrong data. A background scan, the
+//! *scrub* (`scrub.rs`), finds damage in records that no request reads.
 //!
 //! `reason_to_read_all` lists the cases in which startup reads every record. One case is the file `DATA/suspect`,
 //! which records that the node has found damage or that its disk has failed. The file stays until a full verification
@@ -65,7 +65,8 @@ pub(super) struct Check<'a> {
     /// The number of keyspaces in the topology.
     pub(super) keyspaces: usize,
     pub(super) verification: Verification,
-    /// Whether the store has damaged tables that the node will heal later. A full verification would then fail.
+    /// Whether the store has damaged tables that the node will replace later (`open/heal.rs`). The full verification is then skipped,
+    /// because it would fail.
     pub(super) has_damaged_tables: bool,
 }
 
@@ -95,9 +96,9 @@ impl Check<'_> {
         Ok(is_full)
     }
 
-    /// The key ranges that every startup verifies: the metadata, and the keyspaces that lack a data key. Such a keyspace is new
-    /// and empty, unless the `keys` file is an older copy. In that case, the node must not create a new key in place of the
-    /// missing key.
+    /// The key ranges that every startup verifies: the metadata, and, in an encrypted store, the keyspaces that have no encryption key.
+    /// Such a keyspace is normally new and empty. If the `keys` file was replaced by an older copy, reading the keyspace fails, which
+    /// keeps the node from creating a new key in place of the missing key.
     fn essential_ranges(&self) -> Vec<(Family, Vec<u8>)> {
         let mut ranges = vec![(Family::Meta, Vec::new())];
         let overview = self.keys.map(Keyring::overview);
@@ -131,7 +132,8 @@ fn reason_to_read_all(check: &Check<'_>) -> Option<&'static str> {
     }
 }
 
-/// Reports a record from a later version of the core as a newer format. The core itself could only report the record as damaged.
+/// Fails with `NewerFormat` if a later version of Hansa wrote the record. Without this check, the record would be reported as damaged
+/// when it is decoded.
 fn known_format(family: Family, value: &Bytes) -> Result<(), StoreError> {
     match Decoder::record(value) {
         Err(DecodeError::NewerFormat { found }) => Err(StoreError::NewerFormat {

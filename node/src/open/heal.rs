@@ -7,9 +7,9 @@
 //!
 //! 1. The file `DATA/healing` records which data to discard. A startup after a crash repeats the remaining steps,
 //!    because the replaced tables no longer show the damage.
-//! 2. The tables are replaced. Their files move to `DATA/damaged-START`.
-//! 3. The rows of the affected shards are copied to a store in that directory. After the node is readmitted, it merges the writes that
-//!    no peer had from that store, and deletes the store (`late.rs`).
+//! 2. The tables are replaced. Their files move to `DATA/damaged-START`, where `START` is the number of this startup.
+//! 3. The rows of the affected shards are copied to a store in that directory. When the node has recovered and votes again, it reads from
+//!    that store the writes that no peer had, merges them back, and deletes the store (`late.rs`).
 //! 4. The affected shards are deleted, and the metadata records the loss.
 //!
 //! # When a node heals
@@ -48,7 +48,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How a startup treats damaged tables.
 #[derive(Clone, Debug)]
 pub(crate) enum Healing {
-    /// Damaged tables are treated like any other damage.
+    /// The node does not heal. Damaged tables make the startup fail, or cause a full rebuild with `--rebuild`.
     Never,
     /// The node heals now only if it has to discard nothing, or if the operator has passed `--rebuild`.
     IfHarmless,
@@ -142,7 +142,7 @@ fn survey(
     Ok(found.map_err(|it| unusable(plan, it))?.unwrap_or_default())
 }
 
-/// Makes the node merge its lost writes from the store in `aside`, once it is readmitted.
+/// Creates the marker file that makes the node merge its lost writes from the store in `aside`, once the node has recovered (`late.rs`).
 fn request_merge(aside: &Path) -> Result<(), OpenError> {
     let written = make_durable(aside).and_then(|()| replace_file(&aside.join(LATE), &[]));
     written.map_err(io_error("writing in", aside))
@@ -225,7 +225,8 @@ fn keep_rows(
     kept.sync().and(copied)
 }
 
-/// Turns the records of a shard into writes, and applies them in batches. The value of a damaged record is `None`.
+/// Converts each record of a shard to a write with `to_write`, and applies the writes in batches. For a damaged record, `to_write`
+/// receives `None` as the value.
 fn transfer(
     store: &dyn Store,
     family: Family,

@@ -1,8 +1,7 @@
 //! The renewal file, which carries state from the outdated store of an evicted node to its replacement.
 //!
-//! A running node that learns of its region's eviction writes the state that must survive
-//! (`hansa_consistency::replica::outliving`) to this file. The next startup reads the file, and otherwise creates the
-//! new store as after any data loss.
+//! A running node that learns of its region's eviction writes the state that must survive (`hansa_consistency::replica::outliving`) to
+//! this file. The next startup creates a new store as after any data loss, and fills it with the state from the file.
 //!
 //! ```text
 //! DATA/renewal                 written after the old store is closed; the initial state of the next store
@@ -10,6 +9,9 @@
 //! DATA/outdated-NUMBER/late    the same file once the new store exists; rows remain to be merged back in
 //! DATA/outdated-NUMBER/merged  the same file after those rows are merged (late.rs)
 //! ```
+//!
+//! A region is *evicted* when an operator decides to collect tombstones without it. The stores of its nodes are then *outdated*, because
+//! they may hold rows that the other regions have deleted. *Renewal* is the replacement of such a store.
 
 use std::fs;
 use std::io;
@@ -118,7 +120,7 @@ impl Renewal {
 /// The name of the file that marks an outdated store whose rows remain to be merged.
 pub(crate) const LATE: &str = "late";
 
-/// The name of that file after the merge.
+/// The name that the `LATE` file gets after the merge.
 pub(crate) const MERGED: &str = "merged";
 
 /// The prefix of the directories that keep outdated stores.

@@ -2,6 +2,8 @@
 //!
 //! A *renewal* replaces the outdated store of a node whose region was evicted (`open/renewal.rs`). An *incarnation* is the random
 //! number under which a node writes its logs. The node takes a new incarnation whenever it may have lost data.
+//!
+//! The *sequence file* holds a copy of the store's write counter. A test simulates a truncated store by raising that copy.
 
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
@@ -283,8 +285,8 @@ fn a_renewal_resumes_after_a_crash() {
 
 #[test]
 fn a_renewal_by_the_first_release_resumes_after_a_crash_at_any_step() {
-    // The first release moved the old store away before it wrote the identity file. Perform the first `steps` of its steps, as if it
-    // had crashed after them.
+    // The first release of Hansa renewed a store in another order: it moved the old store away before it wrote the identity file. Replay
+    // the first `steps` operations of that order, as if that release had crashed after them.
     for steps in 1..=5 {
         let fixture = Fixture::new();
         let before = evicted(&fixture);
@@ -380,7 +382,7 @@ fn a_missing_or_damaged_metadata_file_is_rejected() {
 }
 
 #[test]
-fn an_interrupted_first_startup_is_repeated_as_a_first_startup() {
+fn an_interrupted_first_startup_does_not_count_as_data_loss() {
     let fixture = Fixture::new();
     let mut identity = fixture.used();
     identity.prepared = false;
@@ -468,7 +470,7 @@ fn with_record(fixture: &Fixture, value: Bytes) -> Identity {
 }
 
 #[test]
-fn a_newer_record_is_reported_as_newer_and_never_quarantined() {
+fn a_record_in_a_newer_format_is_reported_as_such_and_its_store_is_not_quarantined() {
     let fixture = Fixture::new();
     let before = with_record(&fixture, Bytes::from_static(&[FORMAT + 1, 7, 7]));
     for refused in [fixture.open(), fixture.rebuild()] {
@@ -522,7 +524,7 @@ mod mutants {
     }
 
     #[test]
-    fn a_newer_record_is_served_if_verification_is_disabled() {
+    fn a_store_with_a_record_in_a_newer_format_opens_if_verification_is_disabled() {
         let fixture = Fixture::new();
         let node = fixture.open().unwrap();
         let tomorrow = Write {

@@ -1,9 +1,12 @@
 //! The receiving end of the links between nodes.
 //!
-//! A peer that connects sends a hello. If the peer belongs to this cluster, the node replies with its own hello, and
-//! from then on the peer sends messages. The node passes them to the driver one at a time. While the driver is
-//! overloaded, the node stops reading the stream, and flow control slows the peer down. A node that shuts down sends
-//! `closing`, and reads until the peer ends the stream.
+//! A *link* is a gRPC stream that carries messages in one direction. A peer that connects sends a handshake frame, its *hello*. If the
+//! peer belongs to this cluster, the node replies with its own hello, and from then on the peer sends messages. The node passes them to
+//! the driver one at a time. While the driver is overloaded, the node stops reading the stream, and flow control slows the peer down. A
+//! node that shuts down sends `closing`, and reads until the peer ends the stream.
+//!
+//! A node takes its topology from its own *topology file* until it learns the cluster's *configuration*, the versioned topology on which
+//! all nodes agree. Messages and stored data identify a node by its *number*, which a new node can reuse after the node is removed.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -239,7 +242,7 @@ impl RejectionLog {
         self.lock().remove(&Some(peer));
     }
 
-    /// Poisoning is harmless: the counts are valid at every moment.
+    /// Locks the counts. Mutex poisoning is ignored, because the counts are valid at every moment.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, RejectionCount>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -345,7 +348,7 @@ impl Inbound {
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
-                // One of the two nodes has left the cluster, so close the link. The peer reconnects, and learns of that from the
+                // One of the two nodes has left the cluster, so close the link. The peer reconnects, and learns of the removal from the
                 // handshake.
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
@@ -366,7 +369,8 @@ impl Inbound {
         names.takes_part(self.peer) && names.takes_part(self.edge.node)
     }
 
-    /// Passes a message to the driver. `difference` holds the message's request IDs if they were sent separately.
+    /// Passes a message to the driver. If the sender took the table of request IDs out of the message, `difference` holds that table,
+    /// encoded as a difference from an earlier table (`request_ids.rs`).
     async fn receive(
         &mut self,
         envelope: v1::Envelope,

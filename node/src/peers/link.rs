@@ -1,5 +1,8 @@
 //! The sending end of one link: connects, performs the handshake, sends until the link breaks, and reconnects after a
 //! pause.
+//!
+//! A link is a gRPC stream that carries this node's messages to one peer. The *driver* is the thread that produces those messages. The
+//! cluster's *configuration* is the versioned topology on which all nodes agree, and may differ from this node's topology file.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -124,12 +127,13 @@ impl Link {
         let (mut said, mut by_file) = ([String::new(), String::new()], true);
         loop {
             if !self.both_take_part() {
-                // This task continues briefly after a rollback has removed either node. Do not reconnect, because a new node may
-                // have the peer's address.
+                // This node or the peer has left the cluster. This task still runs for a short time if the cause was a rolled-back
+                // rebalancing. Do not reconnect, because a new node may have the peer's address.
                 tokio::time::sleep(RECONNECT_PAUSE_MIN).await;
                 continue;
             }
-            // The configuration and the file may have different addresses. Either can be right, so alternate until a link is up.
+            // The cluster's configuration and this node's topology file may give the peer different addresses. Either can be right, so
+            // alternate until a link is up.
             let configured = self.configured_address();
             let address = configured
                 .as_ref()
@@ -261,9 +265,9 @@ impl Link {
     fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
         let names = self.names.get();
         let checked = check_hello(&names, self.me, theirs);
-        // The peer's configuration may say that this node's number has left the cluster, and that a new node has the same name. If this
-        // node has data, it is the node that left, so it adopts that configuration here. If it has no data, it is the new node, and
-        // instead restarts with that configuration (`Edge::offer`).
+        // The peer's configuration may say that a node with this node's name has left the cluster, and that a new node has joined under
+        // the same name. If this node has data, it is the node that left, so it adopts that configuration here and learns of its removal.
+        // If it has no data, it is the new node, and instead restarts with that configuration (`Edge::offer`).
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
             && !self.edge.as_ref().is_some_and(|edge| edge.is_unused())

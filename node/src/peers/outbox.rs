@@ -2,6 +2,9 @@
 //!
 //! While the link is down, the queue is closed and drops every message, because most messages would be obsolete by the
 //! time the link returned.
+//!
+//! A *parcel* is one queued message. A *stream* is one connection's reader of the queue. Each reconnection starts a stream with a new
+//! number.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -22,7 +25,7 @@ pub(super) struct Parcel {
     pub(super) kind: &'static str,
     /// The encoded length of the frame, plus the estimated size of `request_ids`.
     pub(super) bytes: usize,
-    /// The request IDs that were taken out of the message, and are not encoded yet.
+    /// The table of request IDs that was taken out of the message. It is encoded only when the parcel is sent (`request_ids.rs`).
     pub(super) request_ids: Option<QueuedRequestIds>,
 }
 
@@ -58,7 +61,7 @@ struct Inner {
 }
 
 impl Outbox {
-    /// Poisoning is harmless: each change of the queue is a single call.
+    /// Locks the queue. Mutex poisoning is ignored, because each update is a single call that leaves the queue valid.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -96,7 +99,7 @@ impl Outbox {
     /// unless the connection broke.
     pub(super) async fn closed(&self, stream: u64) {
         loop {
-            // Created before the check, so that a change after the check is not missed.
+            // Create the notification future before the check, so that a change after the check is not missed.
             let changed = self.filled.notified();
             if stream == 0 || self.lock().stream != stream {
                 return;
@@ -131,7 +134,8 @@ impl Outbox {
     /// The next parcel for a stream; `None` when another stream has taken its place, the link is down, or the outbox is finished.
     pub(super) async fn next(&self, stream: u64) -> Option<Parcel> {
         loop {
-            // Created before the check, so that a push after the check is not missed. It takes no lock until it is polled.
+            // Create the notification future before the check, so that a push after the check is not missed. It takes no lock until it is
+            // polled.
             let filled = self.filled.notified();
             {
                 let mut inner = self.lock();

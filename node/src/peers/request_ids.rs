@@ -15,11 +15,12 @@ use super::outbox::Parcel;
 #[derive(Debug)]
 pub(super) struct QueuedRequestIds {
     pub(super) ids: DetachedRequestIds,
-    /// The counters of bytes that cross a region boundary for restricted keyspaces.
+    /// The `hansa_residency_sent_bytes_total` counters of the message's keyspaces. The size of the encoded IDs is added to them.
     pub(super) crossings: Vec<Counter>,
 }
 
-/// Completes a parcel for the connection that owns `encoder`. A parcel without request IDs is returned unchanged.
+/// Encodes the request IDs of a queued message (a *parcel*) with the connection's `encoder`, and adds them to its frame. A parcel without
+/// request IDs is returned unchanged.
 pub(super) fn encode_request_ids(encoder: &mut RequestIdEncoder, mut parcel: Parcel) -> Parcel {
     let Some(queued) = parcel.request_ids.take() else {
         return parcel;

@@ -23,8 +23,8 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Ar
         };
         let (known, names) = (edge.known(), edge.names());
         for (peer, outbox) in outboxes.boxes.borrow().iter() {
-            // Skip a link that is only kept open briefly after a rollback has removed one of its two nodes. The receiver would close
-            // that link when it gets the `known` frame (`inbound.rs`).
+            // Skip the peer if it or this node has left the cluster. After a rolled-back rebalancing, their link stays open briefly to
+            // carry the last replies, and a `known` frame would make the receiver close the link early (`inbound.rs`).
             if !names.takes_part(*peer) || !names.takes_part(outboxes.me) {
                 continue;
             }

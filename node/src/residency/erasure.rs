@@ -1,4 +1,5 @@
-//! Erases a restricted keyspace from the files of a node that held the keyspace before it moved to other regions.
+//! Erases a keyspace from this node's files after the keyspace has moved to other regions, if the keyspace is *restricted*, which means
+//! that its data must stay within its own regions.
 //!
 //! The core deletes the keyspace's records, but the storage engine keeps deleted values in its files. The core also replaces each
 //! record of the keyspace's log positions with an empty record. These *markers* show that an erasure is pending: they survive restarts,
@@ -83,7 +84,7 @@ impl Eraser {
                 key: key.clone(),
                 value: None,
             };
-            // Not synced: if the deletion is lost, the files are only erased again.
+            // Delete the markers without a sync. If a crash loses the deletion, the only cost is another erasure.
             store.apply(&erased.1.iter().map(delete).collect::<Vec<_>>())?;
             let names = self.names.get();
             tracing::info!(

@@ -1,4 +1,5 @@
-//! Tests of `Border`, with messages that an honest peer would not send.
+//! Tests of `Border`, which drops peer messages that would take the rows of a *restricted* keyspace outside that keyspace's regions. An
+//! honest peer would not send such messages.
 
 use std::time::Duration;
 
@@ -130,7 +131,7 @@ fn restricted_rows_do_not_leave_in_the_reply_to_a_forwarded_scan() {
 }
 
 #[test]
-fn statement_counts_records_outside_the_allowed_regions() {
+fn residency_report_counts_records_outside_the_allowed_regions() {
     let store = open(Engine::Memory, "".as_ref(), Options::default()).unwrap();
     for row in [row(0), row(1)] {
         let write = |family, key| Write {

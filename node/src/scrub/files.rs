@@ -3,6 +3,9 @@
 //! The check runs slowly at the start of each pass. It runs at full speed after a read or a compaction has failed, because the
 //! node may be unable to serve until it has healed. It also runs at full speed when a peer wants to heal and depends on this
 //! node's files.
+//!
+//! The *scrub* verifies the whole store in the background, in repeated *passes* (`scrub.rs`). A node *heals* by restarting, replacing its
+//! damaged tables, and copying the affected shards from its peers (`open/heal.rs`).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -59,8 +62,8 @@ impl FileChecks {
 fn verdict_on(tables: &[DamagedTable], shards: &BTreeSet<ShardId>) -> Verdict {
     let mut verdict = Verdict::default();
     for table in tables {
-        // A damaged table that has lost no records also counts as other damage, because the node is about to restart and replace that
-        // table.
+        // Set `has_other_damage` for any loss outside the rows. Also set it for a damaged table that has lost no records, because the
+        // node is about to restart and replace that table.
         verdict.has_other_damage |=
             table.lost.is_empty() || table.lost.iter().any(|it| it.family != Some(Family::Data));
         let has_lost_rows = |shard: &&ShardId| table.lost.iter().any(|it| it.overlaps(**shard));

@@ -36,7 +36,7 @@ use crate::service::Edge;
 use crate::settings::HttpSettings;
 use crate::unstable::Settings;
 
-/// How long shutdown waits for the last error replies to be sent.
+/// How long shutdown waits for the servers to send the error replies of requests that were still open.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);
 
 /// How long shutdown waits for the runtime's tasks to end.

@@ -179,7 +179,7 @@ impl Edge {
         }
     }
 
-    /// Describes the damage that the scrub or the core has found.
+    /// Describes the damage that the background verification (`scrub.rs`) or the core has found in the store.
     fn damage(&self, status: &replica::Status) -> String {
         let awaited = self.admin.healing.awaited();
         match self.metrics.verification.damage() {
@@ -434,7 +434,8 @@ fn standing(standing: &Standing) -> v1::Standing {
     }
 }
 
-/// The regions that vote on a keyspace. The list is empty unless the keyspace also has a read-only region.
+/// The regions that vote on a keyspace. The list is filled only if the keyspace has a read-only region, because otherwise all of its
+/// regions vote.
 fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
     // Until rebalancing reaches its last stage, the voters of the previous topology are still needed, so report those voters.
     let under_way = names.under_way().filter(|it| it.stage < Stage::Moved);

@@ -50,10 +50,10 @@ use crate::wire::{self, Options, Target};
 
 /// The part of an [`Edge`] that serves reads and writes.
 pub(super) struct KvState {
-    /// The levels of requests that do not specify one.
+    /// Each keyspace's default consistency level, for requests that do not specify a level.
     defaults: DefaultLevels,
-    /// Limits the keys that all unary batch reads together read concurrently. Each `Pipe` (a client's request stream) has its own
-    /// limit.
+    /// Limits the number of keys that are read concurrently, across all unary `BatchGet` calls. Each `Pipe` (a client's request stream)
+    /// has its own limit.
     batch_capacity: BatchCapacity,
     hot: HotKeys,
 }
@@ -311,8 +311,8 @@ impl Edge {
         })
     }
 
-    /// The strongest default level among the keyspaces that store the keys of a batch. Keys with certain prefixes may be stored in
-    /// parts of keyspace `id`, which have their own default levels.
+    /// The strongest default level among the keyspaces that store the keys of a batch. Keyspace `id` may route keys with certain prefixes
+    /// to other keyspaces (its *parts*), which have their own default levels.
     pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
         let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
         let names = self.names();
@@ -377,7 +377,8 @@ impl Edge {
         room: &'a Semaphore,
     ) -> Result<SemaphorePermit<'a>, Failure> {
         let left = options.deadline.saturating_sub(self.driver.monotonic());
-        // Each key can have one value in memory for each consistency preference that is read concurrently.
+        // A read with ranked consistency preferences may read a key at several levels concurrently (`kv/wishes.rs`), and each of those
+        // reads holds a value in memory.
         let racing = options.wishes.iter().filter(|wish| wish.races()).count();
         let values = (keys * racing.max(1)).min(BATCH_READS_MAX);
         match tokio::time::timeout(left, room.acquire_many(values as u32)).await {
@@ -415,7 +416,7 @@ impl BatchCapacity {
     }
 }
 
-/// The rows of a batch so far, and their combined guarantee.
+/// The rows of a batch so far, and the weakest consistency guarantee among their reads.
 #[derive(Default)]
 struct Batch {
     sum: Option<ServedRead>,
@@ -425,8 +426,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the next row. If the row is a bundle, `part` selects the requested register. Fails if the values get too large for one
-    /// reply.
+    /// Adds the next row. If the row is a bundle (several registers stored as one object), `part` selects the requested register. Fails
+    /// if the values get too large for one reply.
     fn add(
         &mut self,
         served: ServedRead,
@@ -454,7 +455,8 @@ impl Batch {
     }
 }
 
-/// Returns the fencing number in an etag. Returns 0 if the etag has none, or if the level is not strong.
+/// Returns the *fencing number* in an etag: a fencing token that rises with every strong write to the register. Returns 0 if the etag has
+/// none, or if the level is not strong.
 fn fence(level: Level, etag: &[u8]) -> u64 {
     fence_of(etag)
         .filter(|_| level == Level::Strong)

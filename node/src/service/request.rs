@@ -1,8 +1,8 @@
 //! The steps that every client request passes: authorization, routing, accounting and shutdown.
 //!
-//! Every request for data enters through `Edge::serve`. That function identifies the caller, routes the request to the
-//! right part of its keyspace, checks permissions and rate limits, and calls the handler. It then records the outcome
-//! in the metrics, the audit log and the request's trace.
+//! Every request for data enters through `Edge::serve`. That function identifies the caller, routes the request to the keyspace that
+//! stores its key, checks permissions and rate limits, and calls the handler. It then records the outcome in the metrics, the audit log
+//! and the request's trace.
 //!
 //! A request is authorized as a whole, before any of its rows is read. A node that is stopping or *drained* (told by an
 //! operator to serve no clients) rejects new requests. It still accepts the retry of a write whose first attempt it
@@ -13,7 +13,7 @@
 //! 1. `request/serve.rs`: `Edge::serve`.
 //! 2. `request/needs.rs`: the permissions that a request for data needs.
 //! 3. `request/gate.rs`: the access and residency checks, and the permissions of all other calls.
-//! 4. `request/parts.rs`: routing by key prefix to the parts of a keyspace.
+//! 4. `request/parts.rs`: routing keys with certain prefixes to separate keyspaces, called *parts*.
 //! 5. `request/repeated.rs`: retries that are not marked as retries.
 //! 6. `request/slow.rs`: the log of slow requests.
 //! 7. `request/closing.rs`: ending long-lived streams at shutdown.

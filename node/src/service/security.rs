@@ -4,10 +4,9 @@
 //! connects them to requests and keeps their state current across the cluster. This file holds that state, and serves
 //! `Security.Residency` and `Security.Keys`.
 //!
-//! There are two independent kinds of encryption. *Encryption at rest* protects a node's files, and happens in the
-//! store. *Encryption per data subject* gives each partition key its own encryption key, and happens here, so the core
-//! sees only ciphertext. Destroying that key *erases* the subject: its stored values become unreadable. See
-//! `docs/operate/security.md`.
+//! There are two independent kinds of encryption. *Encryption at rest* protects a node's files, and happens in the store. *Encryption per
+//! data subject* gives each partition key (a *subject*) its own encryption key, and happens in these handlers, so the core sees only
+//! ciphertext. Destroying that key *erases* the subject: its stored values become unreadable. See `docs/operate/security.md`.
 //!
 //! # Reading order
 //!

@@ -3,6 +3,9 @@
 //! ```text
 //! xxh3-64 of the rest, BE | in the core's encoding: START, 1 for a rebuild or else 0, the discarded shards, the discarded logs
 //! ```
+//!
+//! *Healing* replaces damaged tables and discards the data that they affected (`open/heal.rs`). `START` is the number of the startup that
+//! began the healing, and `BE` means big-endian.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -55,7 +55,8 @@ pub(crate) fn own_shards(node: NodeId, names: &Names) -> BTreeSet<ShardId> {
 
 /// Lists the keyspaces of some shards, for a message.
 pub(crate) fn keyspaces_of(shards: &BTreeSet<ShardId>, names: &Names) -> String {
-    // The system shard is stored on the same nodes as the first keyspace, so list it under that keyspace's name.
+    // The system keyspace, which holds the cluster's own settings, is stored on the same nodes as the first keyspace. So list its shard
+    // under the first keyspace's name.
     let id = |it: &ShardId| {
         Some(it.keyspace)
             .filter(|it| *it != KeyspaceId::SYSTEM)
@@ -78,8 +79,8 @@ impl Remedy {
         for range in tables.iter().flat_map(|it| &it.lost) {
             let family = match range.family {
                 Some(Family::Ledger) => continue,
-                // The core's metadata keys are ASCII. The store's internal keys sort after them, and losing those internal keys
-                // is harmless.
+                // A range that starts at 0xff contains none of the core's metadata, whose keys are ASCII. It contains only the store's
+                // internal keys, and losing them is harmless.
                 Some(Family::Meta)
                     if range
                         .from
@@ -126,7 +127,7 @@ impl Remedy {
         self.cure.is_some() && self.only_copy.is_empty()
     }
 
-    /// Describes the damage. The text contains no key.
+    /// Describes the damage without revealing the key of any row.
     pub(crate) fn describe(&self, tables: &[DamagedTable], names: &Names) -> String {
         let Some(first) = tables.first() else {
             return String::new();

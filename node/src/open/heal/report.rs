@@ -1,4 +1,4 @@
-//! Reports what a node has healed, and which keys a damaged store has lost.
+//! Reports the damaged files that a node has replaced (`open/heal.rs`), and the key ranges that were lost with them.
 
 use std::fmt::{self, Write as _};
 use std::fs;

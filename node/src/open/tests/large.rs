@@ -43,7 +43,7 @@ fn start(fixture: &Fixture, provider: Option<&Provider>) -> Result<Node, OpenErr
 fn flip_bit(fixture: &Fixture) {
     let tables = files_under(&fixture.path("store/current/db/keyspaces"));
     let size = |path: &PathBuf| fs::metadata(path).unwrap().len();
-    // Tables that compaction has replaced may still exist.
+    // Damage every large table, because the files of tables that compaction has replaced may still exist next to the live table.
     for table in tables.iter().filter(|it| size(it) > VALUE_BYTES as u64) {
         let file = File::options().read(true).write(true).open(table).unwrap();
         let (at, mut byte) = (size(table) / 2, [0]);

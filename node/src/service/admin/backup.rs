@@ -46,7 +46,7 @@ use crate::wire::{self, Target};
 /// The stream of a shard's pages to a client.
 pub(crate) type Pages = ReceiverStream<Result<v1::ShardPage, Status>>;
 
-/// Adds a stored row to a page, unless the row is internal.
+/// Adds a stored row to a page, unless it is an internal row, in which Hansa keeps its own state.
 fn add_stored(page: &mut PageBuilder, key: &[u8], record: &Bytes) -> Result<(), StoreError> {
     let damaged = |what: String| {
         let (family, key) = (Family::Data, Bytes::copy_from_slice(key));
@@ -140,7 +140,8 @@ impl Edge {
     }
 
     /// Resolves a keyspace, and checks that the caller may read and merge its pages. A keyspace that holds the encryption keys of data
-    /// subjects also requires the `erase` permission, because access to those keys lets the caller undo or cause erasures.
+    /// subjects (`subjects.rs`) also requires the `erase` permission. A subject's data is erased by destroying its key, so access to the
+    /// keys lets the caller undo or cause erasures.
     pub(in crate::service) fn may_back_up(
         &self,
         asker: &Asker,
@@ -305,8 +306,9 @@ impl Edge {
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
             return Ok(());
         }
-        // A later conditional write must see the row, even if its proposer reuses a ballot from an earlier write and so skips the
-        // prepare phase. A strong read ensures this, because it merges the row into a value that is chosen under a new ballot.
+        // A later conditional write must see the merged row. But a proposer may skip the prepare phase with a ballot that it reserved
+        // during its previous write, and would then miss the row. A strong read prevents this, because it makes a quorum accept, under a
+        // new ballot, a value that includes the row.
         let absorbed: Result<Reply, Failure> = self
             .ask(plain(Command::Get(row), Level::Strong, 0, deadline))
             .await;
@@ -366,7 +368,8 @@ fn read_pages(
     Ok(())
 }
 
-/// Emits one page for each strong write that this node has accepted and does not know to be chosen. Stops when `each` breaks.
+/// Emits one page for each strong write that this node has accepted and does not know to be *chosen* (accepted by a quorum). Stops when
+/// `each` breaks.
 fn read_undecided(
     view: &dyn View,
     cluster: ClusterId,

@@ -105,8 +105,8 @@ impl Edge {
             ..v1::NodeReport::default()
         };
         let channel = self.neighbours().get(peer.node);
-        // For a check of files, also call a peer that is considered unreachable. A node that wants to heal may have stopped its
-        // heartbeats, and then does not know which peers are reachable.
+        // For a check of files, also call a peer that is considered unreachable. A node requests this check when its own store is damaged
+        // (`healing.rs`). It may then have stopped its heartbeats, and does not know which peers are reachable.
         let Some(channel) = channel.filter(|_| peer.reachable || check_files) else {
             return without_report(UNREACHABLE);
         };

@@ -1,5 +1,8 @@
 //! `Admin.Conflicts`: reads the node's conflict log page by page. The result covers only rows that the node holds, and
 //! omits expired values.
+//!
+//! A *conflict* is two concurrent writes to a register, of which one overwrites the other. The conflict log records the overwritten
+//! value.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -36,7 +39,7 @@ struct ConflictQuery {
 }
 
 impl Edge {
-    /// Returns a page of the conflicts that this node detected, limited to rows that the caller may read here.
+    /// Returns a page of the conflicts that this node detected, limited to rows that the caller may read on this node.
     pub(crate) async fn conflicts(
         self: &Arc<Edge>,
         asker: &Asker,
@@ -87,7 +90,7 @@ impl Edge {
         Ok(page)
     }
 
-    /// Decrypts the value of a conflict. Returns `None` if its subject was erased.
+    /// Decrypts the value of a conflict. Returns `None` if the value's encryption key was destroyed by an erasure (`security/erase.rs`).
     async fn decrypt_conflict(
         &self,
         mut conflict: v1::Conflict,

@@ -1,4 +1,4 @@
-//! Decides when a running node may discard its damaged shards in order to heal.
+//! Decides when a running node may *heal*: restart, discard its damaged shards, and copy them from its peers (`open/heal.rs`).
 //!
 //! The node then recovers as after a data loss. It cannot vote until every other replica has responded, and if too many replicas
 //! lose their votes at once, none can recover. The node therefore makes its peers verify their files, and waits for these
@@ -60,7 +60,8 @@ fn needs(names: &Names, node: NodeId, peer: NodeId) -> bool {
     names.under_way().is_some() || topology.shards().any(is_shared)
 }
 
-/// Describes the peers that prevent a node from discarding these shards. A peer of an older version does not report its files.
+/// Describes the peers that prevent a node from discarding these shards. A peer of an older version does not report the state of its
+/// files, and is assumed to be intact.
 fn obstacles(
     topology: &Topology,
     shards: &BTreeSet<ShardId>,
@@ -95,7 +96,8 @@ fn obstacles(
 }
 
 impl Edge {
-    /// Reports the state of this node's files to a peer. Makes the scrub verify the files unless it has recently done so.
+    /// Reports the state of this node's files to a peer. Makes the background verification (`scrub.rs`) check the files unless it has
+    /// recently done so.
     pub(crate) fn file_check(&self) -> v1::FileCheck {
         let verdict = self.metrics.verification.recent_verdict();
         let damaged = verdict.iter().flat_map(|it| &it.damaged_rows);

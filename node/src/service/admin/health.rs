@@ -36,8 +36,8 @@ fn is_leaving(status: &Status) -> bool {
     })
 }
 
-/// Detects that the driver has stopped publishing its status, because its thread hangs or it has lost its replica. Such a driver
-/// does not even answer reads, and its last status is meaningless.
+/// Detects that the driver (the thread that runs the core) has stopped publishing its status, because it hangs or has no open replica.
+/// Such a driver does not even answer reads, and its last status is meaningless.
 #[derive(Debug)]
 pub(crate) struct DriverWatchdog {
     last: Mutex<(Arc<Status>, Instant)>,
@@ -53,7 +53,7 @@ impl DriverWatchdog {
 
     /// Whether the latest `status` is stale at `now`. Must be called every [`HEALTH_INTERVAL`](crate::limits::HEALTH_INTERVAL).
     fn is_silent(&self, status: &Arc<Status>, now: Instant) -> bool {
-        // The pair stays consistent even if another thread panicked.
+        // Ignore mutex poisoning: the status and its time are replaced in one assignment.
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if !Arc::ptr_eq(&last.0, status) {
             *last = (Arc::clone(status), now);

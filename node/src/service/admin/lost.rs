@@ -21,7 +21,7 @@ fn advice(names: &Names, id: KeyspaceId) -> String {
         .keyspace_names(id)
         .is_some_and(|it| it.part_of.is_some());
     let has_parts = names.keyspaces().iter().any(|it| it.part_of == Some(id));
-    // A cluster of one node has also lost the only vote on its configuration.
+    // A cluster of one node cannot drop the keyspace, because it has also lost the only vote on topology changes.
     let is_alone = names.members().count() == 1;
     if is_alone || id == KeyspaceId(0) || names.holds_keys(id) || is_part || has_parts {
         return "This keyspace cannot be dropped, so restore its backup into a new cluster with a \
@@ -39,7 +39,8 @@ fn advice(names: &Names, id: KeyspaceId) -> String {
 fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeyspace> {
     let mut counts: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
     for shard in shards {
-        // Do not report the system keyspace separately: its shard is lost together with the first shard of the first keyspace.
+        // Do not report the system keyspace, which holds the cluster's own settings, separately: its shard is lost together with the
+        // first shard of the first keyspace.
         if shard.keyspace != KeyspaceId::SYSTEM {
             *counts.entry(shard.keyspace).or_default() += 1;
         }
@@ -70,7 +71,7 @@ fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: Keyspac
     let (old, new) = (names.topology(), next.topology());
     let is_moved = |shard: ShardId| {
         let (voters, replicas) = (old.voters(shard), new.replicas(shard));
-        // Empty `replicas` mean that the change purges the keyspace, which does not count as a move.
+        // If `replicas` is empty, the change permanently deletes (purges) the keyspace, which does not count as a move.
         voters.nodes().eq([node])
             && !replicas.is_empty()
             && (replicas != old.replicas(shard) || new.voters(shard) != voters)

@@ -18,13 +18,13 @@ impl Trips {
     /// Stores the round-trip times that a node has reported.
     pub(crate) fn heard(&self, from: NodeId, mut trips: Vec<v1::PeerTrip>) {
         trips.truncate(REGIONS_MAX);
-        // The lists stay consistent even if another thread panicked.
+        // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the map invalid.
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         heard.insert(from, trips);
     }
 
-    /// The shortest round-trip time for each pair of other regions, as reported by the nodes that are reachable now. The times for
-    /// this node's own region are in the status of its peers.
+    /// The shortest round-trip time for each pair of other regions, as reported by the nodes that are reachable now. Times from or to
+    /// this node's own region are omitted, because the status reply lists them for each peer.
     pub(in crate::service) fn between(
         &self,
         names: &Names,

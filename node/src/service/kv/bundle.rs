@@ -24,7 +24,7 @@ impl Target {
         self.is_bundle() || self.policy.mixing == Mixing::StrongOnly
     }
 
-    /// The level of writes that do not specify one. A bundle accepts only strong writes.
+    /// The consistency level for writes that do not specify a level. A bundle accepts only strong writes.
     pub(in crate::service) fn write_level(&self) -> Level {
         match self.is_bundle() {
             true => Level::Strong,
@@ -32,7 +32,8 @@ impl Target {
         }
     }
 
-    /// Translates a command for one register into a change of its bundle. Does nothing in other keyspaces.
+    /// Translates a command for one register into a change of its bundle. Returns the command unchanged if the keyspace does not hold
+    /// bundles.
     pub(super) fn within(&self, sort: &Bytes, command: Command) -> Command {
         let alter = |row, expect, value| Command::Alter(row, altering(sort, expect, value));
         match command {
@@ -44,7 +45,7 @@ impl Target {
         }
     }
 
-    /// Selects one register from a bundle that was read. Does nothing in other keyspaces.
+    /// Selects one register from a bundle that was read. Returns `found` unchanged if the keyspace does not hold bundles.
     pub(super) fn part(&self, found: Found, sort: &[u8]) -> Result<Found, Failure> {
         if !self.is_bundle() {
             return Ok(found);

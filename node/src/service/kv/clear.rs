@@ -116,7 +116,8 @@ fn prefix_of(target: Target, request: &v1::ClearRequest) -> Result<Bytes, Failur
                            delete";
             Err(Failure::wrong_type("sort", message))
         }
-        // The row of the empty element is a prefix of the rows of all elements.
+        // Select all elements of a set that is a field of a map. The storage key of the empty element is a prefix of the keys of all
+        // elements.
         (sort, Some(field)) => target
             .row(key, sort.unwrap_or_default(), Some(&[]), Some(field))
             .map(storage_key)

@@ -1,4 +1,4 @@
-//! The effect of a keyspace's default level on a request.
+//! Applies a keyspace's default consistency level to requests that do not specify a level.
 
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::{Command, Reason, Refusal};
@@ -27,9 +27,9 @@ impl Edge {
         command: &Command,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        // The first attempt's level is certain for a compare-and-set, and for a keyspace that has always accepted only strong writes.
-        // Once the cluster has a configuration, keyspace settings can change. Only bundles then qualify, because other keyspaces may
-        // have become strong-only since the first attempt.
+        // The first attempt's level is certain for a compare-and-set, and for a keyspace that has always accepted only strong writes. A
+        // keyspace of type bundle always has. Any other strong-only keyspace qualifies only while the node uses its topology file
+        // (version 0), because a later topology change may have made the keyspace strong-only after the first attempt.
         let was_strong_only = target.is_strong_only()
             && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
         let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));

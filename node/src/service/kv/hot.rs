@@ -169,7 +169,8 @@ mod tests {
             (&found[0].key[..], found[0].keyspace.is_empty()),
             (&b"hot"[..], false)
         );
-        // 250 samples, minus those that arrived before the key had its own counter.
+        // The hot key was sampled 250 times. The estimate may be lower, because it omits the samples from before the key had its own
+        // counter.
         let expected = 250.0 * HOT_KEYS_SAMPLE as f64 / HOT_KEYS_WINDOW.as_secs_f64();
         assert!(
             (expected * 0.9..=expected).contains(&found[0].per_second),

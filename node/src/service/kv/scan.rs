@@ -1,9 +1,9 @@
 //! Paginated scans of one partition key, one set, or a whole keyspace, shard by shard.
 //!
-//! `scan/range.rs` turns a request into a [`Query`], and `scan/token.rs` encodes the position between two pages. This
-//! file assembles a page from one or more *reads*, each of which is one scan of the core. The core only reads rows in
-//! order. Keys, counts and partition keys are derived here, because only this layer can tell which encrypted rows belong
-//! to erased data subjects.
+//! `scan/range.rs` turns a request into a [`Query`], and `scan/token.rs` encodes the position between two pages. This file assembles a
+//! page from one or more *reads*, each of which is one scan of the core. The core only reads rows in order. If a query selects only keys,
+//! a count or partition keys, the result is derived here. It must omit the rows of *erased data subjects*, which are partition keys whose
+//! encryption key was destroyed, and only this layer can tell which rows those are.
 
 mod range;
 mod token;
@@ -38,11 +38,12 @@ const FIRST_PROBE_ROWS: usize = 16;
 struct Page {
     rows: Vec<v1::ScanRow>,
     count: u64,
-    /// The items that count against the page size. A bundle is one item, however many registers it has.
+    /// The items that count against the page size. A *bundle*, which stores all registers of a partition key in one row, is one item,
+    /// however many registers it has.
     items: usize,
     bytes: usize,
     reads: usize,
-    /// The combined level, context and receipt of the reads.
+    /// The combined metadata of the reads' replies, such as the consistency level and the session context.
     sum: Option<Reply>,
 }
 
@@ -77,7 +78,7 @@ impl Edge {
         let options = self.scan_options(target, request.options.clone(), within)?;
         let mut size = page_rows(request.page_size)?;
         loop {
-            // Boxed, so that it does not enlarge the future of every request.
+            // Box this large future, so that it does not enlarge the future of every request.
             let page = Box::pin(self.page(target, &query, size, &request.page_token, &options));
             let (reply, items) = page.await?;
             // If the reply is too large, retry with half as many items, because an oversized reply would end the client's request
@@ -122,7 +123,7 @@ impl Edge {
         options: Option<v1::RequestOptions>,
         within: Option<Duration>,
     ) -> Result<Options, Failure> {
-        // Scans do not support level strong, so that default falls back to the strongest supported level.
+        // Scans do not support level strong. If that is the keyspace's default, use session, the strongest supported level.
         let default = match target.default_level {
             Level::Strong => Level::Session,
             level => level,

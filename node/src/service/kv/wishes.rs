@@ -1,10 +1,12 @@
 //! Reads with ranked consistency preferences (*wishes*). The node serves the highest-ranked preference that it can
 //! meet.
 //!
-//! The idea comes from the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), but the node decides instead of
-//! the client. The node skips a preference that the measured round-trip times rule out. It starts strong and session
-//! reads concurrently, because they may have to wait. It starts the other reads only when their turn comes, because
-//! their results are fresher then.
+//! The idea comes from the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), but the node decides instead of the client. The
+//! node skips a preference that the measured round-trip times rule out. It starts strong and session reads concurrently, because they may
+//! have to wait. It starts a read at any other level only after all higher-ranked preferences have been missed, because a later read
+//! returns fresher data.
+//!
+//! A preference is a consistency level with an optional latency limit.
 
 use std::time::Duration;
 
@@ -83,7 +85,7 @@ impl Edge {
         self.kv.hot.note(&command);
         if !options.wishes.is_empty() {
             let voting: Vec<RegionId> = self.names().topology().voting_regions(keyspace).collect();
-            // Boxed, so that it does not enlarge the future of every request.
+            // Box this large future, so that it does not enlarge the future of every request.
             return Box::pin(self.read_best(options, &voting, command)).await;
         }
         let reply = self.ask(options.request(command)).await?;

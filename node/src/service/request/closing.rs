@@ -2,7 +2,7 @@
 //!
 //! * A `Pipe` (a client's request stream) stops reading, answers the requests that it has read, and ends with a status that says so.
 //!   The client can then send its unanswered requests to another node.
-//! * An incoming peer link sends `closing` and continues to read until the peer ends the stream.
+//! * On a stream from a peer, the node sends a `closing` frame and continues to read until the peer ends the stream.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering;

@@ -5,7 +5,8 @@
 //! returns anything else, a strong read follows.
 //!
 //! The reads need no authorization of their own: a compare-and-set already requires the permission to get its row, and has passed the
-//! residency check. They take the same path as a client's get, which decrypts the value and selects the register of a bundle.
+//! check of the keyspace's allowed regions. The reads take the same path as a client's get, so the value has the form that a get would
+//! return, for example after decryption.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Authorization. [`Edge::permit`] checks a request against the access rules and the residency of its rows, before any
-//! row is read. Requests for data come here from `service/request/serve.rs`. The table [`CALLS`] gives the permission
-//! that each other call requires.
+//! Authorization. [`Edge::permit`] checks a request against the access rules and the *residency* restriction that keeps some keyspaces
+//! within their regions, before any row is read. Requests for data come here from `service/request/serve.rs`. The table [`CALLS`] gives
+//! the permission that each other call requires.
 
 use tokio::time::timeout;
 
@@ -10,8 +10,9 @@ use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
 use crate::residency::barred_by;
 use crate::service::Edge;
 
-/// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls
-/// that are not listed are rejected. Calls for a keyspace, and calls that may change something, make a further check.
+/// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls that
+/// are not listed are rejected. The handler of a call that names a keyspace, or that may change something, may require further
+/// permissions.
 #[rustfmt::skip]
 pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Admin/Status", "status", Verb::Status),

@@ -12,8 +12,9 @@ use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
-/// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. Keys and preferences
-/// beyond their limits are ignored, because such a request is rejected anyway.
+/// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. `wishes` are the request's
+/// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
+/// because a request with that many is rejected anyway.
 pub(super) fn each_need<E>(
     names: &Names,
     id: Option<KeyspaceId>,

@@ -16,7 +16,7 @@ use crate::settings::Names;
 /// number of remaining rows (u64) is between them. Tokens for a single keyspace begin with 1 or 3.
 const TOKEN_VERSION: u8 = 2;
 
-/// Identifies the part of a scan that a page belongs to. There are at most 256 parts.
+/// The progress of a scan across parts: the current page comes from part number `at`, out of `all`. There are at most 256 parts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartCursor {
     at: u8,
@@ -45,7 +45,8 @@ pub(in crate::service) fn part_for(
     }
 }
 
-/// Lists all parts, and the keyspaces that only some regions serve, with those regions.
+/// Returns the routing table for clients. It has an entry for each part, and for each keyspace that only some regions may serve. An entry
+/// lists the regions that may serve it, or no regions if all may.
 pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
     let mut homes = Vec::new();
     for (id, it) in names.named_keyspaces() {

@@ -1,12 +1,12 @@
 //! Issues request IDs to HTTP clients, and routes retries that are not marked as retries.
 //!
-//! A client that gets no reply to an HTTP or unary gRPC write resends the identical request, so its request ID has no
-//! attempt number and no node. Below level `strong`, only the node that received the first attempt can recognize the
-//! duplicate. Such an ID therefore belongs to the node that issued its clock value, whose lowest bits hold that node's
-//! number. Every other node forwards the write to that node.
+//! A client that gets no reply to an HTTP or unary gRPC write resends the identical request, so its request ID has no attempt number and
+//! no node. Below level `strong`, only the node that received the first attempt can recognize the duplicate. Every ID contains a clock
+//! value that a node gave to the client, and the lowest bits of that value identify the node. That node is treated as the receiver of the
+//! first attempt, and every other node forwards the write to it.
 //!
-//! On a `Pipe`, an ID without an attempt number is a first attempt, because clients there take clock values from
-//! several nodes.
+//! This does not apply on a `Pipe` (a client's request stream), where an ID without an attempt number is a first attempt. Clients that
+//! use Pipes take clock values from several nodes, so the value does not show which node received the write.
 
 use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
@@ -84,8 +84,8 @@ impl Edge {
             issuer if usize::from(issuer.0) < names.nodes().len() => issuer,
             // The issuer is unknown, but any node can deduplicate a strong write, because the row itself records its request ID.
             _ if is_strong => self.node,
-            // Reject other writes. An unknown issuer cannot be a removed node, because the numbers of removed nodes stay listed. It may
-            // be a new node that has already applied the write.
+            // Reject other writes. The issuer may be a new node that this node does not know yet, and that has already applied the write.
+            // It cannot be a removed node, because the topology keeps the numbers of removed nodes.
             _ => {
                 return Err(not_issued(
                     "the value was not issued by a node that this node knows; if this is a retry, send it to the node \

@@ -100,7 +100,7 @@ impl Edge {
                     .await;
             }
             let mut reply = match body {
-                // Boxed, so that these calls do not enlarge the future of every request.
+                // Box the large futures of these calls, so that they do not enlarge the future of every request.
                 Ask::Changes(_) | Ask::Pull(_) | Ask::Consumers(_) | Ask::Overlap(_) => {
                     Box::pin(self.call_long(&asker, id, level, body, &asked)).await?
                 }
@@ -182,13 +182,14 @@ impl Edge {
         room: &BatchCapacity,
     ) -> Result<Reply, Failure> {
         match id.filter(|id| self.encrypts(*id)) {
-            // Boxed, so that it does not enlarge the future of every request.
+            // Box this large future, so that it does not enlarge the future of every request.
             Some(id) => Box::pin(self.call_encrypted(id, body, within, room)).await,
             None => self.call(body, within, room).await,
         }
     }
 
-    /// Serves a call whose values are encrypted per data subject. The time to look up the keys counts against the deadline.
+    /// Serves a call for a keyspace in which each partition key has its own encryption key (`security/encrypted.rs`). The time to look up
+    /// the encryption keys counts against the deadline.
     async fn call_encrypted(
         &self,
         id: KeyspaceId,
@@ -254,7 +255,8 @@ impl Edge {
             .filter(|it| !it.is_empty());
         let trace = self.requests.traces.context(named.or(header));
         let began = Instant::now();
-        // Count the request before the check. A concurrent drain then either sees the request, or the request sees the drain.
+        // Count the request as in progress before checking whether the node accepts clients. If an operator drains the node concurrently,
+        // either the drain counts this request, or this request is rejected.
         let _serving = Serving::begin(&self.requests.serving);
         let result = match self.check_accepts_clients() {
             Err(closed) if !self.is_retry_of_local_attempt(options) => Err(closed),
@@ -263,7 +265,8 @@ impl Edge {
         };
         let outcome = outcome(&result);
         let header = result.as_ref().ok().and_then(header_of);
-        // Count the level in the reply if there is one. With ranked preferences, it is the level that was achieved.
+        // Label the metrics with the level that the reply reports, if there is a reply. For a read with ranked consistency preferences,
+        // that is the level that was achieved.
         let level = header.map_or(level, |it| word(it.level()));
         let took = began.elapsed();
         self.metrics.operation(id, (command, level), outcome, took);
@@ -290,7 +293,8 @@ impl Edge {
         result
     }
 
-    /// Fails if the node is stopping or drained. Checked when a request arrives, and by waiting calls whenever that state changes.
+    /// Fails if the node is stopping or *drained* (told by an operator to serve no clients). Checked when a request arrives, and by
+    /// waiting calls whenever that state changes.
     pub(in crate::service) fn check_accepts_clients(&self) -> Result<(), Failure> {
         let closed = [
             (&self.requests.stopping, "stopping"),

@@ -54,7 +54,7 @@ impl SlowLog {
     /// If a line may be logged now, returns the number of slow requests that were skipped since the last line. Otherwise counts
     /// this request as skipped.
     fn try_log(&self, now: Instant) -> Option<u64> {
-        // The pair stays consistent even if another thread panicked.
+        // Ignore mutex poisoning: the time and the count are valid at every moment.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, unsaid) = &mut *state;
         if last.is_some_and(|last| now.saturating_duration_since(last) < SLOW_LOG_INTERVAL) {

@@ -129,8 +129,8 @@ impl Edge {
         })
     }
 
-    /// Periodically writes to the audit log, until the future is dropped: the call counts, and any changes of the node's state
-    /// (`facts`).
+    /// Periodically writes the call counts and any changes of the node's state (see `facts`) to the audit log, until the future is
+    /// dropped.
     pub(in crate::service) async fn write_audit_periodically(self: Arc<Edge>) {
         let (mut written, mut witnessed) = (Vec::new(), Instant::now());
         while self.security.audit.is_some() {
@@ -204,8 +204,8 @@ impl Edge {
     }
 
     /// Returns events that record the head (the last line's number and hash) of other nodes' audit logs, so that truncating those logs
-    /// can be detected. They cover the nodes of this region, and nodes that are alone in their region. A head may leave its region,
-    /// because a hash reveals nothing.
+    /// can be detected. They cover the nodes of this region, and nodes that are alone in their region. An audit log must stay in its
+    /// region, but its head may be recorded in another region, because a hash does not reveal the log's contents.
     fn witnessed(&self) -> Vec<Event> {
         let names = self.names();
         let regions = names.topology().regions.iter();

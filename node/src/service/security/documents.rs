@@ -1,6 +1,6 @@
-//! *Documents* are versioned cluster-wide settings: the access rules, and the default levels of stored format 1. Each
-//! document is one strong register in [`KeyspaceId::SYSTEM`]. Every node polls the register and keeps the newest
-//! version on its disk.
+//! *Documents* are versioned cluster-wide settings: the access rules and, in a cluster that still writes storage format 1, the keyspaces'
+//! default consistency levels. Each document is one register in [`KeyspaceId::SYSTEM`], written at level strong. Every node polls the
+//! register and keeps the newest version on its disk.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,11 @@
 //! Encryption per data subject, for keyspaces with the setting `encrypted_by`.
 //!
-//! A node in a *home region*, which stores the subjects' keys, encrypts the values in requests and decrypts the values
-//! in replies. The core, other regions and backups see only ciphertext. A value whose key was destroyed is treated as
-//! absent.
+//! A *data subject* is a partition key whose values have their own encryption key. *Erasing* the subject destroys that key. A node in a
+//! *home region*, which stores the subjects' keys, encrypts the values in requests and decrypts the values in replies. The core, other
+//! regions and backups see only ciphertext. A value whose key was destroyed is treated as absent.
+//!
+//! A keyspace may store the keys with certain prefixes in separate keyspaces, its *parts*. A part can be encrypted even if the rest of
+//! the keyspace is not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,8 +191,8 @@ impl Edge {
                     .iter_mut()
                     .filter_map(|it| it.change.as_mut());
                 let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
-                // Count the deliveries as attempts even if a value is damaged. Otherwise the damaged change would be due again at once,
-                // and would make every later pull fail.
+                // Count the pull as a delivery attempt for its changes, even if a value is damaged. Otherwise the consumer would
+                // redeliver the damaged change at once, and every later pull would fail.
                 if outcome
                     .as_ref()
                     .err()
@@ -301,8 +304,8 @@ impl Edge {
             .collect()
     }
 
-    /// Encrypts values that were stored in the keyspace `source` for the same row of another keyspace or part. Omits the values
-    /// that were erased.
+    /// Decrypts a row's values that were stored in the keyspace `source`, and encrypts them again for the same row in the keyspace or
+    /// part `id`. Omits the values that were erased.
     pub(in crate::service) async fn reencrypt(
         &self,
         (id, subject, sort): SubjectRow<'_>,
@@ -350,7 +353,7 @@ impl Edge {
             .map_err(unreachable)
     }
 
-    /// The row of a subject's key.
+    /// The row in the keyspace `keys` that stores a subject's encryption key.
     pub(super) fn key_row(&self, keys: KeyspaceId, subject: &[u8]) -> Result<Row, Failure> {
         wire::target(&self.names(), self.names().keyspace_name(keys))?.any_row(subject, b"", None)
     }

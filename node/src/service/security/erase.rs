@@ -1,7 +1,7 @@
-//! `Security.Erase`: the steps that destroy a data subject's key. `security.proto` defines their order, and
-//! `hansa erase` runs them.
+//! `Security.Erase`: the steps that erase a *data subject*, a partition key whose values have their own encryption key, by destroying
+//! that key. `security.proto` defines the order of the steps, and `hansa erase` runs them.
 //!
-//! Every node of the home regions must confirm the erasure. A majority is not enough: a lagging node would continue to
+//! Every node of the regions that store the key must confirm the erasure. A majority is not enough: a lagging node would continue to
 //! decrypt, and would encrypt new values with a key that no other node has.
 
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Edge {
         Ok(reply)
     }
 
-    /// The keyspaces and parts in which the keyspace `keys` encrypts this subject's values.
+    /// The names of the keyspaces that may store this subject's values, encrypted with a key from the keyspace `keys`.
     fn encrypted_by(&self, keys: KeyspaceId, subject: &[u8]) -> Vec<String> {
         let names = self.names();
         let all = names.named_keyspaces();

@@ -17,7 +17,7 @@ pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerKnown>>);
 
 impl PeerReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
-        // The entries stay consistent even if another thread panicked.
+        // Ignore mutex poisoning: the entries are valid at every moment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -44,8 +44,8 @@ impl Document for Rules {
         edge.security.access.take(self)
     }
 
-    /// A replica with a new disk may have no rules or outdated rules. A node that has no rules of its own to compare with cannot detect
-    /// this, so it must read from a majority.
+    /// A node trusts a read from a single replica only if it already has rules to compare the result with. A replica with a new disk may
+    /// have no rules or outdated rules, so a node without rules must read from a majority.
     fn accepts_single_replica_read(&self, edge: &Edge) -> bool {
         self.version > 0 && !edge.lacks_rules()
     }
@@ -91,8 +91,8 @@ impl Edge {
         let (found, _) = self
             .document::<Rules>(Level::Strong, wire::budget(0, None)?)
             .await?;
-        // A peer has reported newer rules than the register holds, so all replicas of the register may have lost their disks. Keep
-        // waiting, because that peer will write its rules back.
+        // A peer has reported newer rules than the register that stores them (`documents.rs`) holds, so all replicas of the register may
+        // have lost their disks. Keep waiting, because that peer will write its rules back.
         if self.lacks_rules() && found.version < self.security.heard.newest_rules() {
             return Err(Denial::Unknown.into());
         }
@@ -160,8 +160,8 @@ impl Edge {
         let now = self.driver.now().wall_ms / 1000;
         let locks_out = self.security.safeguards.certs.is_none()
             && !next.can_be_changed_without_certificate(&names, self.region(), now);
-        // Allow a lockout if the change only revokes tokens. A leaked token is worse than a lockout, which an operator can end by
-        // giving one node a certificate.
+        // A *lockout* leaves no user who can change the rules. Allow it if the change only revokes tokens. A leaked token is worse than a
+        // lockout, which an operator can end by giving one node a certificate.
         if locks_out && !next.only_revokes_tokens_of(current) {
             let why = "without certificates there is no root user, so these rules would lock \
                        everyone out of changing them; grant `access` to `anonymous` until a user \

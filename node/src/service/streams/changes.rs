@@ -6,6 +6,9 @@
 //! that a crash could undo. Calls for the same keyspace share a *feed*, which reads each log entry once and caches the latest pages
 //! (`feed.rs`).
 //!
+//! The *stable time* is the time up to which every replica has all writes. A stream at level `stable` returns only the changes up to that
+//! time.
+//!
 //! # Reading order
 //!
 //! 1. `changes/wire.rs`: parsing the request and building the reply.
@@ -108,7 +111,7 @@ impl Edge {
     ) -> Result<v1::ChangesReply, Failure> {
         let (asked, wanted) = self.parse_changes_request(&request, within)?;
         let served = match self.read_here(&asked, wanted.clone()).await {
-            // Boxed, so that it does not enlarge the future of every waiting call.
+            // Box this large future, so that it does not enlarge the future of every waiting call.
             Err(failure) if is_specific_to_node(&failure) => {
                 Box::pin(self.gather(&request, &asked, &wanted, failure)).await
             }
@@ -134,7 +137,7 @@ impl Edge {
             Failure::rejected(Reason::Overloaded, why)
         })?;
         // Without a reachable peer there are no heartbeats, so an idle replica does not read its clock. Make it read the clock, because
-        // otherwise the stable time (up to which all replicas have all writes) would not advance.
+        // otherwise the stable time would not advance.
         if asked.source.1 == ChangeLevel::Stable && !self.has_reachable_peer() {
             self.driver.resolve_now();
         }
@@ -299,8 +302,8 @@ impl Edge {
         Ok(FeedRead::Page(page, tip))
     }
 
-    /// Converts an error that the feed reports instead of a tip. If the error says that the keyspace is lost, adds the keyspace's name
-    /// and the recovery advice.
+    /// Converts an error that the feed reports instead of a tip. If the error says that the keyspace has lost its only voting replica,
+    /// adds the keyspace's name and the recovery advice.
     fn stream_failure(&self, filter: &Filter, refusal: Refusal) -> Failure {
         let refusal = match filter.shards.first() {
             Some(shard) => self.name_lost_keyspace(shard.keyspace, refusal),
@@ -309,7 +312,7 @@ impl Edge {
         Failure::from_refusal(self.names().cluster(), refusal)
     }
 
-    /// Rejects a request at level strong if this node could miss newly chosen versions. An empty page would tell the reader that
+    /// Rejects a request at level strong if this node could miss new strong writes. An empty page would wrongly tell the reader that
     /// nothing has changed.
     fn check_strong_stream(&self, resolved: &Resolved, filter: &Filter) -> Result<(), Failure> {
         let is_requested = |it: &ShardId| filter.shards.binary_search(it).is_ok();

@@ -1,8 +1,9 @@
 //! Named consumers: change streams whose position the cluster stores, similar to Kafka consumer groups.
 //!
-//! Workers fetch changes with `Kv.Pull` and acknowledge them with `Kv.Ack`. Delivery is at least once. The nodes from which workers
-//! pull are the consumer's *members*. [`state`] defines the other terms and the protocol, and has no I/O. The other files add the
-//! storage, timers and request handling.
+//! Workers fetch changes with `Kv.Pull` and acknowledge them with `Kv.Ack`. Delivery is at least once. The nodes from which workers pull
+//! are the consumer's *members*. The keyspace's shards are divided into *slices*, each with its own position. A failing change is
+//! *parked*: it is copied aside and retried, so that the position can advance. After its last attempt, it becomes a *dead letter*.
+//! [`state`] defines the protocol, and has no I/O. The other files add the storage, timers and request handling.
 //!
 //! # Reading order
 //!
@@ -179,8 +180,8 @@ impl Edge {
         let is_restricted = names.keyspace_names(source).is_some_and(|it| it.restricted);
         let with_rows = from == Some(&Asked::Rows(true));
         let refused = match with_rows {
-            // A cursor that lists existing rows contains a row's key. The cursor is saved in the consumer's register, which is also
-            // stored outside the keyspace's regions.
+            // The keys of a restricted keyspace must stay in its regions. But a cursor that lists existing rows contains a row's key, and
+            // is saved in the consumer's register, which other regions also store.
             true if is_restricted => Some(
                 "a consumer of a restricted keyspace cannot start with the existing rows, \
                  because its saved position would store keys outside the allowed regions",
@@ -211,7 +212,7 @@ impl Edge {
         Ok(time.unwrap_or(ResumePoint::Cursor(cursor)))
     }
 
-    /// Rewinds, retries or deletes a consumer. Returns its new state, or `None` after a deletion.
+    /// Rewinds a consumer, redelivers its dead letters, or deletes it. Returns its new state, or `None` after a deletion.
     async fn alter(
         self: &Arc<Edge>,
         asker: &Asker,

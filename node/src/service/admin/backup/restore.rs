@@ -2,6 +2,9 @@
 //!
 //! The command computes the past states of rows from its archive, and sends them here. A [`Restorer`] turns each state into a
 //! change that can be merged any number of times. See `docs/operate/backup.md`. The tests are in `sink/tests/sink/restore.rs`.
+//!
+//! A *quota* is a counter that never goes below zero. Each node holds a *share* of it, which the node can spend on its own. A *data
+//! subject* is a partition key whose values have their own encryption key, and is *erased* by destroying that key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,14 +88,14 @@ fn is_value_of(found: &Found, state: Option<&State>) -> bool {
     }
 }
 
-/// Whether a row is still in the state `after`, given the value and the etag that a read returned.
+/// Whether a row is still in the state `after`, in which the writes to undo left it, given the value and the etag that a read returned.
 fn is_unchanged_since(after: &State, found: &Found, etag: &Bytes, now: Hlc) -> bool {
     match after {
         // Compare the totals of a quota, because its etag also changes when shares move between nodes.
         State::Quota(_) => is_value_of(found, Some(after)),
         _ if etag.is_empty() => !after.is_found(now),
-        // Compare only the start, because the etag of a read may have a suffix, which marks an expired row or holds the context of
-        // siblings.
+        // Compare only the start, because the etag of a read may have a suffix, which marks an expired row or holds the causal context of
+        // concurrent values.
         _ => etag.starts_with(&after.etag()),
     }
 }
@@ -265,8 +268,8 @@ impl Edge {
                 };
                 scans.push(self.ask(scan_first_row(shard, deadline)));
             }
-            // The session context in a scan's reply covers both the returned rows and the omitted tombstones. It is therefore empty
-            // only if the shard has neither.
+            // A scan omits tombstones, but the causal context in its reply has the timestamps of both rows and tombstones. The context is
+            // therefore empty only if the shard has neither.
             let replies = try_join_all(scans).await?;
             if replies.iter().any(|it| it.context.newest() > Hlc::ZERO) {
                 return Ok(true);
@@ -399,8 +402,9 @@ impl Edge {
         if matches!(after, State::Quota(_)) {
             return Ok(outcome);
         }
-        // A proposer that reuses the ballot of its previous strong write skips the prepare phase, and would not see the merge. A strong
-        // read invalidates that ballot. Its etag also shows whether another write has replaced the merged value.
+        // A proposer may skip the prepare phase with a ballot that it reserved during its previous strong write, and would then miss the
+        // merge. A strong read invalidates that ballot. The etag of the read also shows whether another write has replaced the merged
+        // value.
         let get = plain(Command::Get(row), Level::Strong, 0, to.deadline);
         Ok(match (self.ask(get).await?.answer, written) {
             (Answer::Read { etag, .. }, Some(written)) if !etag.starts_with(&written) => {

@@ -1,3 +1,5 @@
+//! Tests of reading a shard as backup pages, and of decoding those pages.
+
 use hansa_backup::page::joined;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
@@ -217,7 +219,7 @@ fn accepted_write_is_returned_with_its_ballot_until_the_row_includes_it() {
 }
 
 #[test]
-fn joining_pages_keeps_a_subject_key_erased_if_one_replica_has_erased_it() {
+fn joining_the_pages_of_two_replicas_keeps_a_deletion_that_only_one_of_them_has() {
     let stale = pages(&*filled(&[Some(b"key".to_vec()), Some(b"kept".to_vec())]))
         .unwrap()
         .remove(0);

@@ -26,7 +26,7 @@ pub(super) const UNBOUNDED: Bounds<'static> = (Bound::Unbounded, Bound::Unbounde
 pub(super) enum Extent {
     /// Rows of one partition key.
     Key(KeyRange),
-    /// In each shard, the partition keys with a prefix.
+    /// One range for each shard of a keyspace, which covers the partition keys that start with `prefix`.
     Keyspace {
         id: KeyspaceId,
         shards: u16,
@@ -73,10 +73,10 @@ pub(super) struct Query<'a> {
     pub(super) limit: u64,
     /// Whether the request has a `Range`.
     pub(super) has_range: bool,
-    /// Whether encrypted values are decrypted, which also removes the rows of erased subjects.
+    /// Whether encrypted values are decrypted, which also removes the rows whose encryption key was destroyed by an erasure.
     pub(super) decrypts: bool,
-    /// Together with `sort_bounds`, selects the requested registers of a bundle. They share one stored row, so the extent cannot select
-    /// them.
+    /// Together with `sort_bounds`, selects the requested registers of a *bundle*, which stores all registers of a partition key in one
+    /// row. A range of storage keys cannot select within that row.
     sort_prefix: &'a [u8],
     sort_bounds: Bounds<'a>,
 }

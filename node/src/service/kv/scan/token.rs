@@ -5,7 +5,7 @@
 //! with a limit:     03 | range index u16 | remaining rows u64 | storage key | check u32
 //! ```
 //!
-//! Tokens that start with `02` belong to scans over the parts of a keyspace (`request/parts.rs`).
+//! Tokens that start with `02` belong to scans of a keyspace that stores some key prefixes in separate keyspaces (`request/parts.rs`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -60,7 +60,7 @@ impl Position {
         out.freeze()
     }
 
-    /// Decodes a token. The position must be inside the query's extent, because access rules were checked only for that extent.
+    /// Decodes a token. The position must be inside the query's key ranges, because access rules were checked only for those ranges.
     pub(super) fn from_token(token: &Bytes, query: &Query<'_>) -> Result<Position, Failure> {
         let parse = || {
             if token.len() > PAGE_TOKEN_BYTES_MAX {

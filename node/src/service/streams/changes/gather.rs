@@ -41,7 +41,7 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 /// The pause between two attempts during that wait.
 const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 
-/// The peers to which this node has an established link.
+/// The connections to the peers to which this node has an established link, and the limit on concurrent calls that gather changes.
 pub(crate) struct Neighbours {
     channels: Mutex<BTreeMap<NodeId, Channel>>,
     calls: Semaphore,
@@ -345,7 +345,8 @@ impl Gathering<'_> {
         Ok(until)
     }
 
-    /// Reads all shares, and repeats until they end at the same timestamps.
+    /// Reads every node's share up to the timestamps `until`. If a node's page ends earlier, repeats with the earlier timestamps, until
+    /// all pages end at the same timestamps.
     async fn read(&self, cursor: &Cursor, mut until: Context) -> Result<ServedPage, NodeFailure> {
         let (request, mut more) = (self.from(Some(cursor)), false);
         for _ in 0..GATHERED_ROUNDS {

@@ -1,7 +1,8 @@
-//! `Admin.ReadLog`: the stable change stream of a keyspace in the form that a continuous backup stores.
+//! `Admin.ReadLog`: the change stream of a keyspace, in the form that a continuous backup stores. The stream has level `stable`, so it
+//! returns only changes that every replica has.
 //!
-//! The call shares its cursors and its read path with `Kv.Changes`. It returns each change as it was logged, so values that are
-//! encrypted per subject stay encrypted.
+//! The call shares its cursors and its read path with `Kv.Changes`. It returns each change as it was logged, so values that are encrypted
+//! per data subject (`security/encrypted.rs`) stay encrypted.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ impl Edge {
     ) -> Result<v1::ReadLogReply, Failure> {
         let id = self.may_back_up(asker, "read_log", &request.keyspace)?;
         let reply = self.read_log(request, within).await?;
-        // A backup polls all the time, so only the calls that return data are recorded.
+        // A backup polls continuously, so write only the calls that return data to the audit log.
         let Some(page) = &reply.changes else {
             return Ok(reply);
         };
@@ -68,7 +69,8 @@ impl Edge {
             return Err(Failure::invalid("cursor", message));
         }
         wanted.is_log = true;
-        // A node of an earlier version would ignore the request for logged changes, and return ordinary changes.
+        // Fetch missing shards from other nodes only if all nodes support storage format 3. A node of an earlier version would ignore the
+        // request for logged changes, and return ordinary changes.
         let may_gather = self.greeting().is_some_and(|it| it.writes_format_3());
         let served = match self.read_here(&asked, wanted.clone()).await {
             Err(failure) if may_gather && is_specific_to_node(&failure) => {
@@ -81,8 +83,9 @@ impl Edge {
         let (names, page) = (self.names(), &served.page);
         let changes = page.changes.iter().map(logged_change);
         let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
-        // Consider only the regions that write the keyspace, because the timestamp of a former writer no longer advances. A new
-        // region starts to write after the first rebalancing stage.
+        // The stream is complete up to the oldest of the cursor's per-region timestamps. Consider only the regions that write the
+        // keyspace now, because the timestamp of a former writer no longer advances. A new region starts to write after the first
+        // rebalancing stage.
         let learning = names.under_way().filter(|it| it.stage == Stage::Learning);
         let topology = learning.map_or(names.topology(), |it| &it.from);
         let writers: Vec<_> = topology.voting_regions(id).collect();

@@ -1,5 +1,5 @@
-//! Detection of readers that keep sending requests but do not advance. A node keeps no state per reader, so it judges each request by
-//! its cursor and its outcome.
+//! Detects *stalled* readers of change streams, which keep sending requests but do not advance. A node keeps no state per reader, so it
+//! judges each request by its cursor and its outcome.
 
 use std::time::Duration;
 
@@ -58,8 +58,8 @@ fn is_stalled(start: &Start, outcome: Result<&Page, &Failure>, now_ms: u64) -> b
                         .any(|it| failure.has_reason(it)),
                 }
         }
-        // A watch in the SDK starts by listing the existing rows, and starts again whenever a page reports lost writes. If its first
-        // page reports them, the watch never delivers anything.
+        // The SDK's `watch` starts by listing the existing rows, and starts again whenever a page reports that a region has lost writes.
+        // If even the first page reports such a loss, the watch keeps restarting and never delivers anything.
         Start::Rows => outcome.is_ok_and(|page| !page.lost.is_empty()),
         Start::Now | Start::Time(_) => false,
     }

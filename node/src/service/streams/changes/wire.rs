@@ -34,7 +34,7 @@ pub(super) struct ReplyOptions {
     pub(super) strong_read: Option<Row>,
     target: Target,
     pub(super) keys_only: bool,
-    /// The context of the caller's session token.
+    /// The decoded session token of the caller: the timestamps of the writes that the session has seen.
     seen: Context,
 }
 
@@ -116,7 +116,8 @@ impl Edge {
         }
     }
 
-    /// Returns the newest rebalancing stage that a request's cursor records, or 0 if the request has no valid cursor.
+    /// Returns the rebalancing stage in a request's cursor, which is the newest stage known to any node that served the stream. Returns 0
+    /// if the request has no valid cursor.
     pub(super) fn cursor_stage(&self, asked: &ReplyOptions, request: &v1::ChangesRequest) -> u64 {
         match self.start(asked.target, request.from.as_ref()) {
             Ok(Start::Cursor(cursor)) => cursor.times.stage(),
@@ -144,7 +145,8 @@ impl Edge {
         URL_SAFE_NO_PAD.encode(cursor.encode(self.names().cluster(), asked.target.id))
     }
 
-    /// The header of a reply that this layer builds, and that does not come from a single request to the core.
+    /// Builds a reply header for a change stream or consumer call. Unlike a read or a write, such a call has no single reply of the core
+    /// from which to take the header.
     pub(in crate::service::streams) fn own_header(
         &self,
         level: v1::Level,

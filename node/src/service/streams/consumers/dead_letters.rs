@@ -1,7 +1,8 @@
 //! Dead letters: changes that have used up their delivery attempts, stored as rows of a keyspace that the user chooses.
 //!
-//! The partition key is the consumer's name, the sort key is `SLICE/CLOCK/HASH`, and the value is a `DeadLetter` as
-//! JSON. Values that are encrypted per subject stay encrypted, so an erasure makes them unreadable.
+//! The partition key is the consumer's name, the sort key is `SLICE/CLOCK/HASH`, and the value is a `DeadLetter` as JSON. `SLICE` is the
+//! number of the consumer's slice (a subset of the shards), `CLOCK` is the change's timestamp, and `HASH` identifies its row and version.
+//! Values that are encrypted per data subject stay encrypted, so destroying the subject's key also makes its dead letters unreadable.
 
 use std::sync::LazyLock;
 
@@ -258,7 +259,7 @@ mod tests {
             field: random.random::<bool>().then_some(v1::Field { of }),
             content,
             etag: random_bytes(random),
-            // A redelivered change is never current.
+            // `decode` always clears this flag, so it must be `false` for the round trip to match.
             current: false,
             expires_at_ms: random.random(),
             hlc: random.random(),

@@ -1,5 +1,6 @@
-//! A node's membership in a consumer. While workers pull from the node, the node is a *member*: it renews its lease, reads the changes
-//! of its slices, and saves its progress. Each slice has a *window*, which holds the changes that are read but not yet done. `state.rs`
+//! A node's membership in a consumer. While workers pull from the node, the node is a *member*: it renews its lease, reads the changes of
+//! its slices, and saves its progress. A *slice* is a subset of the keyspace's shards. Each slice has a *window*, which holds the changes
+//! that are read but not yet done. The leases and the progress of all members are stored in one *register* per consumer. `state.rs`
 //! describes the protocol.
 
 use std::collections::{BTreeMap, HashMap};
@@ -50,9 +51,9 @@ pub(super) struct MemberState {
     /// No changes are delivered after this time.
     pub(super) lease_until: Duration,
     saved_at: Duration,
-    /// See [`Stored::run`].
+    /// The random number that changes when the consumer is rewound ([`Stored::run`]).
     pub(super) run: u64,
-    /// See [`Stored::retries`].
+    /// The number of requests to retry the dead letters ([`Stored::retries`]).
     pub(super) retries: u64,
     /// Whether an acknowledgement has arrived since the last save.
     pub(super) is_busy: bool,
@@ -63,7 +64,7 @@ pub(super) struct MemberState {
     pub(super) waiting: HashMap<u64, u64>,
     /// A session context that covers all changes read so far.
     pub(super) seen: Context,
-    /// Set when the membership has ended, either with an error or so that the next pull starts a new member.
+    /// Set when the membership has ended. Waiting pulls return an `Err` to their workers, and start a new member after an `Ok`.
     pub(super) ended: Option<Result<(), Failure>>,
 }
 
@@ -259,9 +260,9 @@ impl Edge {
             };
             let (mut stored, now, mut is_due) = (before.clone(), self.driver.now(), false);
             member.send_if_modified(|state| {
-                // Drop the windows of slices that this node no longer holds. Do so before the write, because the write may take such a
-                // slice again even if its outcome is unknown. The old window would then overwrite the progress that other holders have
-                // saved.
+                // Drop the windows of slices that this node no longer holds. Do so before the compare-and-set below, which may give such
+                // a slice back to this node even if the call fails with an unknown outcome. A leftover window would then overwrite the
+                // progress that other holders have saved in the meantime.
                 let (held, count) = (before.held_by(&me), state.windows.len());
                 state
                     .windows
@@ -289,8 +290,8 @@ impl Edge {
             member.send_modify(|state| {
                 state.hold(&me, &stored);
                 if is_due && stays {
-                    // End the lease early, so that it ends here before other nodes consider it expired, unless the clock skew
-                    // exceeds the margin.
+                    // Shorten the local lease by a margin, so that this node stops delivering before other nodes consider the lease
+                    // expired. This holds unless the clock skew exceeds the margin.
                     let lease = CONSUMER_LEASE - CONSUMER_SAVED_EVERY;
                     (state.saved_at, state.lease_until) = (now.monotonic, now.monotonic + lease);
                 }

@@ -1,11 +1,13 @@
-//! Stores, restores and deletes the snapshots of parked changes. A *snapshot* is a copy of one slice's parked changes, which is stored
-//! in *chunks*. Its *manifest* describes it, so that any node can find and delete it (`state/parked.rs`).
+//! Stores, restores and deletes the snapshots of parked changes. A consumer *parks* the changes of failing keys: it copies them aside and
+//! keeps retrying them, so that its position can move past them. A *snapshot* is a copy of the parked changes of one *slice* (a subset of
+//! the keyspace's shards), and is stored in *chunks*. Its *manifest* describes it, so that any node can find and delete it
+//! (`state/parked.rs`).
 //!
 //! A snapshot's chunks are [internal rows](Row::internal) of the consumer's own keyspace. They therefore stay in that keyspace's
 //! regions, also if the keyspace is moved or restricted later. The manifests are rows of [`KeyspaceId::SYSTEM`].
 //!
-//! A snapshot holds changes in their stored form. Values that are encrypted per subject stay encrypted, so an erasure makes them
-//! unreadable.
+//! A snapshot holds changes in their stored form. Values that are encrypted per data subject stay encrypted, so destroying the subject's
+//! key also makes its parked changes unreadable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +52,7 @@ impl Edge {
         }
     }
 
-    /// Whether all nodes can read internal rows and the register format that refers to a snapshot.
+    /// Whether all nodes can read internal rows, and a consumer's stored state that refers to a snapshot. Both need storage format 3.
     fn cluster_reads_parked_changes(&self) -> bool {
         let greeting = self.greeting();
         greeting.is_some_and(|it| it.writes_format_3())
@@ -206,7 +208,8 @@ impl Edge {
         outcome
     }
 
-    /// Deletes a snapshot if it is garbage. `local` is the consumer as this region knows it.
+    /// Deletes a snapshot if it is garbage. `local` is the consumer's state from an eventual read, which a strong read confirms before
+    /// the deletion.
     async fn sweep_snapshot(
         &self,
         manifest: &Manifest,
@@ -215,7 +218,7 @@ impl Edge {
         let (names, parked) = (self.names(), &manifest.parked);
         let keyspace = names.topology().keyspace(parked.shard_id().keyspace);
         let is_purged = keyspace.is_some_and(|it| it.regions.is_empty());
-        // A node must not send requests for a restricted keyspace from outside that keyspace's regions.
+        // Only a node in the keyspace's regions deletes the chunks, because the keyspace may be restricted to those regions.
         let is_in_region = keyspace.is_some_and(|it| it.regions.contains(&self.region()));
         // A writer stops after `PARKED_WRITTEN_WITHIN`. A snapshot that is twice that old can be deleted, because no chunk can arrive
         // after the deletion.

@@ -1,7 +1,7 @@
 //! `Kv.Pull`, which delivers changes to a worker, and `Kv.Ack`, with which the worker reports their outcomes.
 //!
-//! The node's state for one consumer is a *member* (`member.rs`). It has a *window* of unfinished changes for each slice that the node
-//! holds. *Releasing* a delivery makes its change due again without counting an attempt.
+//! The node's state for one consumer is a *member* (`member.rs`). It has a *window* of unfinished changes for each *slice* (a subset of
+//! the keyspace's shards) that the node holds. *Releasing* a delivery makes its change due again without counting an attempt.
 
 use std::time::Duration;
 

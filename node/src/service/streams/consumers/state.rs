@@ -1,8 +1,8 @@
 //! The state and rules of a named consumer. This module does not wait, read a clock or access a disk; its parent does.
 //!
-//! A consumer is stored in one strong register. Its keyspace is divided into *slices*, which are subsets of the shards.
-//! The nodes from which workers pull are the consumer's *members*. Each member holds some slices under a lease and
-//! reads their changes into a *window*, the changes that are read but not yet done.
+//! A consumer's state is stored in one register, which is read and written at level strong. Its keyspace is divided into *slices*, which
+//! are subsets of the shards. The nodes from which workers pull are the consumer's *members*. Each member holds some slices under a lease
+//! and reads their changes into a *window*, the changes that are read but not yet done.
 //!
 //! A member saves its progress with a compare-and-set on the register. It saves the cursor before the oldest change
 //! that is not done. For example, if a member has delivered changes 1 to 5 and workers have acknowledged 1, 2 and 4,
@@ -12,8 +12,8 @@
 //! Safety depends on this rule and not on clocks. Two nodes may briefly deliver the same change, but no change is
 //! skipped.
 //!
-//! The changes of failing keys are *parked*: they are copied into a snapshot that the register refers to, so that the
-//! cursor can move past them and does not fall out of the change history.
+//! The changes of failing keys are *parked*: they are copied into a snapshot that the register refers to, so that the cursor can move
+//! past them. A cursor that stayed behind would become invalid once the nodes discarded those log entries.
 //!
 //! # Reading order
 //!

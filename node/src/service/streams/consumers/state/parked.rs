@@ -1,7 +1,9 @@
 //! Snapshots of parked changes: how the consumer's register refers to one, and when one may be deleted.
 //!
-//! A snapshot is immutable. Its writer stores a [`Manifest`], then the chunks, and only then refers to the snapshot in the
-//! consumer's register. The compare-and-set on that register therefore commits the snapshot and the position together.
+//! A consumer *parks* the changes of failing keys: it copies them into a *snapshot*, so that its position can move past them. Each
+//! *slice* (a subset of the keyspace's shards) has its own snapshot, stored as rows called *chunks*. The consumer's *register* is the row
+//! that holds its positions. A snapshot is immutable. Its writer stores a [`Manifest`], then the chunks, and only then refers to the
+//! snapshot in the consumer's register. The compare-and-set on that register therefore commits the snapshot and the position together.
 //!
 //! The register and the manifests can be stored outside the regions of the consumer's keyspace, so they contain no keys or values.
 

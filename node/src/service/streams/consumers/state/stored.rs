@@ -1,5 +1,8 @@
 //! The contents of a consumer's register, stored as JSON, and the updates that members make to it. A *member* is a node from which
-//! workers pull changes. It holds some of the consumer's slices under a lease.
+//! workers pull changes. It holds some of the consumer's *slices* (subsets of the keyspace's shards) under a lease.
+//!
+//! A change is *done* when a worker has acknowledged it. A failing change is *parked*: it is copied into a snapshot and retried, so that
+//! the slice's position can move past it. A change that has used up its attempts becomes a *dead letter*.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +36,8 @@ pub(crate) struct Spec {
     pub(crate) dead_letters: String,
 }
 
-/// The position at which a slice resumes. It must mean the same whenever it is read, so "now" and "the existing rows" are both
-/// converted to cursors before they are stored.
+/// The position at which a slice resumes. A request to start at "now" or with "the existing rows" is converted to a cursor before it is
+/// stored, because the meaning of those words would change over time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ResumePoint {
@@ -199,7 +202,8 @@ impl Stored {
         self.members.len()
     }
 
-    /// The slices that a member holds, and whether each exceeds the member's share.
+    /// The numbers of the slices that a member holds. Each comes with a flag that is set if the member holds more slices than its share
+    /// and must give up that slice.
     pub(crate) fn held_by(&self, member: &str) -> Vec<(u32, bool)> {
         let numbered = (0..).zip(&self.slices);
         let held = numbered.filter(|(_, it)| it.holder.as_deref() == Some(member));
@@ -229,7 +233,8 @@ impl Stored {
         }
     }
 
-    /// Renews a member's lease and takes free slices up to its share. There are no more members than slices.
+    /// Renews a member's lease and takes free slices up to its share. A new member is not added if the consumer already has as many
+    /// members as slices.
     pub(crate) fn renew(&mut self, member: &str, now_ms: u64) {
         self.members
             .retain(|name, saved| name == member || now_ms < *saved + LEASE_MS);

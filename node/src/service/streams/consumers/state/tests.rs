@@ -1,5 +1,6 @@
-//! Randomized tests in which members and workers join, fail and leave while they share one register. `tests/parking.rs`
-//! covers parked changes, and `tests/followers.rs` covers pulls with several changes of one key.
+//! Tests of a consumer's delivery and leases while its members and workers join, fail and leave. A *member* is a node that holds some
+//! *slices* (subsets of the shards), and a *worker* is a client that pulls changes from a member. `tests/parking.rs` covers parked
+//! changes, and `tests/followers.rs` covers pulls with several changes of one key.
 
 mod followers;
 mod parking;
@@ -131,7 +132,7 @@ fn retry_pauses_double_up_to_five_minutes_and_do_not_block_other_keys() {
 }
 
 #[test]
-fn acknowledgement_can_be_repeated_and_a_late_one_is_reported_as_lost() {
+fn acknowledgement_can_be_repeated_but_is_rejected_after_the_change_was_redelivered() {
     let mut window = window(None);
     window.add_page(page(0..2), None);
     let first = pull(&mut window, Duration::ZERO);

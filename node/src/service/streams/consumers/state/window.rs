@@ -1,5 +1,6 @@
-//! The window of one slice: the changes that a consumer's member (the node that holds the slice) has read and that are not yet done.
-//! Such changes are *open*.
+//! The window of one slice: the changes that a consumer's member (the node that holds the slice) has read and that are not yet done. Such
+//! changes are *open*. A *slice* is a subset of the keyspace's shards. A failing change is *parked* by copying it into a snapshot, so
+//! that the slice's position can move past it. A change that has used up its attempts becomes a *dead letter*.
 //!
 //! The delivery of a partition key always starts with its oldest change. A key's changes therefore stay in order across
 //! failures, and a failing key does not block other keys. All times are on the monotonic clock.
@@ -81,7 +82,7 @@ enum ChangeOrigin {
     Page(Arc<ResumePoint>, u64),
     /// The dead letter with this sort key.
     Letter(Bytes),
-    /// The slice's snapshot of parked changes. The change was written at this time.
+    /// The slice's snapshot of parked changes. The change was written at this Unix time in milliseconds.
     Parked(u64),
 }
 
@@ -127,8 +128,9 @@ pub(crate) struct Window {
     pub(crate) is_surplus: bool,
     /// Whether the window contains the changes that an earlier holder of the slice parked.
     is_restored: bool,
-    /// The slice's position when a parked change was finished, which made the snapshot of parked changes outdated. No later position
-    /// may be saved with that snapshot (`window/parking.rs`).
+    /// Set to the slice's position when a parked change finishes, because the stored snapshot still contains that change. The saved
+    /// position must not advance until the snapshot is replaced. Otherwise the next holder would redeliver the finished change, but not
+    /// the later changes of its key (`window/parking.rs`).
     stopped_at: Option<Position>,
     /// The reason why changes cannot be parked or restored, or an empty string.
     pub(crate) parking_trouble: String,

@@ -1,4 +1,5 @@
-//! Tests of parked changes, and of released deliveries, which are undone because they reached no worker.
+//! Tests of *parked* changes, which a consumer copies into a snapshot so that its position can move past a failing key. Also tests
+//! *released* deliveries, which are undone because they reached no worker.
 
 use super::*;
 
@@ -33,7 +34,8 @@ fn take_over(saved: &Progress, snapshots: &Snapshots) -> Window {
     window
 }
 
-/// Acknowledges all changes as done, except that `bad` fails. Returns the changes that were done.
+/// Acknowledges all due changes as done, except the change with the number `bad`, which fails. Returns the numbers of the changes that
+/// were done.
 fn work(window: &mut Window, now: Duration, bad: u64) -> Vec<u64> {
     let mut done = Vec::new();
     loop {
