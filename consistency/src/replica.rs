@@ -18,10 +18,10 @@
 //! | Folder | Responsibility |
 //! | --- | --- |
 //! | `dispatch/` | Routes requests, messages, timers and internal events to the other subsystems |
-//! | `membership/` | Startup checks, recovery, seals, configuration changes and rebalancing |
+//! | `membership/` | Startup checks, recovery, ending a dead writer's logs, configuration changes and rebalancing |
 //! | `maintenance/` | Tombstone collection, repair and the conflict log |
 //! | `strong/` | Strong operations |
-//! | `sessions/` | Heartbeats, closed timestamps, clocks and waiting sessions |
+//! | `sessions/` | Heartbeats, clocks, the time up to which a replica has all writes, and waiting sessions |
 //! | `eventual/` | Eventual and session operations |
 //! | `logs/` | Appending, committing, shipping, applying and truncating log entries |
 //!
@@ -36,13 +36,13 @@
 //!
 //! # Shared files
 //!
-//! This file and the following files are below all subsystems.
+//! This file and the following files form the lowest layer, so every subsystem may use them.
 //!
 //! | File | Contents |
 //! | --- | --- |
 //! | `step.rs` | `Turn`: the writes and effects of the current step |
 //! | `step/writes.rs` | The sorted writes of the current step |
-//! | `bookkeeping.rs` | Storing log positions and the store sequence once per batch |
+//! | `bookkeeping.rs` | Storing log positions and the count of writing steps once per batch |
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
 //! | `pending.rs` | Requests in progress, called jobs |
 //! | `shard.rs` | The in-memory state of one shard, including its log positions |
@@ -142,11 +142,13 @@ pub struct Config {
 /// The state of the store, as the caller found it at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// The incarnation from the identity file, or a new random one if data may have been lost. Never zero.
+    /// The node's *incarnation*, a random number that distinguishes its current data from any data that it lost earlier. It comes from the
+    /// node's identity file, or is newly generated if data may have been lost. Never zero.
     pub incarnation: u32,
     /// The number of this startup, from [`next_start`]. It must be durable before the replica is opened.
     pub start: u64,
-    /// Whether the store is missing, damaged, or behind its sequence file.
+    /// Whether the store is missing, damaged or rolled back. The caller detects a rollback by comparing the store's count of writes with a
+    /// copy that it keeps outside the store.
     pub lost: bool,
 }
 
@@ -165,8 +167,8 @@ pub enum OpenError {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
     Heartbeat,
-    /// Resumes the requests that were held back at startup. Fires when peers have reported their clocks or confirmed
-    /// this node's store, and when the wait for them ends.
+    /// Resumes the requests that were held back at startup. Fires when peers have reported their clocks, when they have confirmed that this
+    /// node's store has lost no data, and when the wait for them ends.
     Answered,
     /// Runs periodic maintenance.
     Maintenance,
@@ -175,7 +177,7 @@ enum Timer {
     Forward(JobId),
     /// A round of a strong write has timed out.
     Attempt(Row, u64),
-    /// The backoff of a row's coordinator has ended.
+    /// The backoff before this node's next strong proposal for a row has ended.
     Retry(Row),
     /// A round of a strong read has timed out.
     Read(u64),

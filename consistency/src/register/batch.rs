@@ -1,6 +1,7 @@
 //! A batch of strong operations in the form in which another node can apply it, and the results that the other node returns.
 //!
-//! A coordinator can send its batch to two kinds of node:
+//! A *batch* is a list of strong operations on one row that are proposed together. The node that received the operations from clients is
+//! the batch's *coordinator*, or proposer. It can send the batch to two kinds of node:
 //!
 //! * A *delegate* applies the batch under the sender's ballot. See [`super::delegation`].
 //! * The coordinator whose ballots win a contended row *combines* the batch with others under its own next ballot (flat
@@ -8,6 +9,9 @@
 //!
 //! In both cases the batch keeps its ID, which consists of its proposer and its number. It therefore takes effect once,
 //! even if several nodes propose it.
+//!
+//! A replica's *eventual state* of a row is the result of the log entries that it has applied. To *absorb* that state is to merge it into
+//! the value that will be proposed.
 
 use std::sync::Arc;
 
@@ -51,7 +55,7 @@ pub struct Executed {
     pub absorbed: bool,
     /// Whether a retried request received its recorded outcome.
     pub recalled: bool,
-    /// The time at which the operations were applied. They treated a value that had expired by then as absent.
+    /// The time at which the operations were applied. A value that had expired by this time counted as absent.
     pub moment: Hlc,
 }
 
@@ -64,11 +68,12 @@ pub struct Combined {
     pub voters: Vec<NodeId>,
     /// The number of round trips between regions since the batch was included.
     pub round_trips: u8,
-    /// Whether more operations for the row arrived at the combining coordinator. If so, the receiver should send its next batch there too.
+    /// Whether more operations for the row have arrived at the combining coordinator. If so, the node that receives this result should send
+    /// its next batch to that coordinator too.
     pub busy: bool,
 }
 
-/// Whether any of these batches contains a retried request whose outcome the value has recorded.
+/// Whether any of these batches contains a retried request whose outcome is recorded in `value`.
 pub fn recalls_any(value: &StrongValue, batches: &[Batch]) -> bool {
     let recalls = |batch: &Batch| value.recalls_any(&batch.operations);
     batches.iter().any(recalls)

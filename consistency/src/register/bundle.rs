@@ -1,4 +1,4 @@
-//! Bundles: the registers under one partition key, stored as one strong object.
+//! Bundles: the registers under one partition key, stored as one object that is updated by consensus.
 //!
 //! A bundle lets one operation compare and write several registers atomically. To the protocol, it is a single register
 //! whose bytes encode a map from sort keys to values. Every strong write carries the whole bundle, so its size is
@@ -36,7 +36,7 @@ impl Alteration {
 }
 
 impl Bundle {
-    /// Decodes a bundle from a register's bytes.
+    /// Decodes a bundle from the bytes of the register that stores it. `None` gives an empty bundle.
     ///
     /// # Errors
     /// [`DecodeError`] if the bytes are not a valid bundle.
@@ -49,7 +49,7 @@ impl Bundle {
         (!self.0.is_empty()).then(|| self.to_record())
     }
 
-    /// One register's bytes.
+    /// The value of the register with this sort key.
     pub fn get(&self, sort: &[u8]) -> Option<&Bytes> {
         self.0.get(sort)
     }

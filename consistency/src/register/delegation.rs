@@ -1,12 +1,12 @@
 //! Delegation: a write in one round trip between regions.
 //!
-//! The proposer does not wait for remote promises. It sends its own promise and its batch along a route of replicas, as
-//! in chain replication (van Renesse, Schneider 2004). Each replica promises the ballot and adds its state of the row.
-//! The replica whose promise completes the quorum is the *delegate*. It applies the batch and accepts the result. The
-//! result returns along the route, and every replica accepts it, the proposer last.
+//! The proposer does not wait for remote promises. It sends its own promise and its *batch* of operations on one row along a route of
+//! replicas, as in chain replication (van Renesse, Schneider 2004). Each replica promises the ballot and adds its state of the row. The
+//! replica whose promise completes the quorum is the *delegate*. It applies the batch and accepts the result. The result returns along the
+//! route, and every replica accepts it, the proposer last.
 //!
-//! With one replica per region, the route is one replica in another region. With three, it is one more replica in the
-//! proposer's region and two in the other region. The phases and votes are those of an ordinary attempt. Only the node
+//! With one replica per region, the route is one replica in another region. With three replicas per region, the route is one more replica
+//! in the proposer's region and two in the other region. The phases and votes are the same as in an ordinary Paxos round. Only the node
 //! that applies the operations differs.
 //!
 //! Two rules keep a ballot from getting two values. A replica promises each ballot at most once, so it rejects a
@@ -40,7 +40,7 @@ pub enum Taken {
 }
 
 impl Promises {
-    /// Starts with the proposer's own promise.
+    /// Creates a collection that contains only the proposer's own promise.
     pub fn of(proposer: NodeId, promise: Promise) -> Promises {
         Promises {
             by: vec![proposer],
@@ -49,9 +49,9 @@ impl Promises {
     }
 }
 
-/// Adds this replica's promise for the ballot of `place`, and executes the batches if that completes a quorum. `own` is
-/// the replica's ID and its state of the row. The slot changes only in memory, so the caller must store it before
-/// responding.
+/// Adds this replica's promise for the ballot of `place`, and executes the batches if that completes a quorum. `own` is the replica's ID
+/// and its state of the row. `slot` is the replica's promised ballot and accepted value for the row. It changes only in memory, so the
+/// caller must store it before responding.
 ///
 /// # Errors
 /// [`Nack`] if an equal or higher ballot was promised. The slot is then unchanged.
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ballot_is_executed_once_and_never_below_a_promise() {
+    fn delegate_rejects_a_duplicate_ballot_and_a_ballot_below_its_promise() {
         let (requester, mut slot) = (Slot::default(), Slot::default());
         run(&mut slot, &requester, 5, &[put("a")]).unwrap();
         let before = slot.clone();
@@ -219,7 +219,7 @@ mod tests {
         let replicas = |n: u16| (RegionId(n as u8), (3 * n..3 * n + 3).map(NodeId).collect());
         let voters = Voters::new((0..3).map(replicas).collect());
         let mut slots = vec![Slot::default(); 9];
-        // A value that any replica on the route has accepted counts, regardless of which replica applies the batch.
+        // Node 1 has accepted an earlier value. The batch must build on that value, although a later node on the route applies it.
         let held = run(&mut slots[1], &Slot::default(), 3, &[put("held")]).unwrap();
         slots[0].prepare(ballot(5)).unwrap();
         let mut promises = Promises::of(NodeId(0), promise(&slots[0]));

@@ -2,10 +2,10 @@
 //!
 //! A row's *strong version* is a number that increases with every strong write. The fencing number of a strong write to a register is its
 //! strong version. Each strong write takes a version above that of the value it builds on, and expired values and tombstones keep theirs.
-//! When a row is garbage-collected, the shard's [`Watermark`](super::Watermark) keeps an upper bound, which travels with the votes during
-//! rebalancing and after a disk loss.
+//! When a row is garbage-collected, the shard's [`Watermark`](super::Watermark) keeps an upper bound for its version. That bound is copied
+//! together with the accepted values during rebalancing and after a disk loss.
 //!
-//! A register's etag starts with the strong version, so both functions here need only the etags in the core's replies.
+//! A register's etag starts with the strong version, so both functions here need only the etags in a replica's replies.
 
 use crate::mutants::{Mutant, Rules};
 use crate::topology::ValueType;
@@ -33,15 +33,16 @@ fn strong_version(etag: &[u8]) -> Option<u64> {
 
 /// Whether an eventual read can replace a strong read when a failed compare-and-set reports the current value.
 ///
-/// `failed` is the etag that the condition found, and `read` is the etag of the read. The read is linearizable if it shows the
-/// same version, or a later strong write: replicas show only chosen values, so that write took effect between the failure and
-/// the read. Anything else needs a strong read, because it may be stale or may never be absorbed.
+/// `failed` is the etag that the condition found, and `read` is the etag of the read. The read is linearizable if it shows the same
+/// version, or a later strong write: replicas show only chosen values, so that write took effect between the failure and the read. Anything
+/// else needs a strong read, because it may be stale, or may be an eventual write that never becomes part of a chosen value.
 pub fn is_current(holds: ValueType, failed: &[u8], read: &[u8], rules: Rules) -> bool {
     if failed == read || rules.broken(Mutant::StaleCurrentValue) {
         return true;
     }
     if holds == ValueType::Multi {
-        // The etag of a read of siblings is the version followed by the read's context, so compare only the prefix.
+        // For a multi-value register, the etag of a read is the version followed by a summary of the values read, so compare only the
+        // prefix.
         return !failed.is_empty() && read.starts_with(failed);
     }
     // A replica that missed a garbage collection can hold an old value with a higher version, so compare the times too.

@@ -1,9 +1,9 @@
 //! Reserved ballots: a write in one round trip between regions for the proposer that wrote the row last.
 //!
-//! An accept request names the ballot that its proposer will use next. An acceptor that accepts the value promises that
-//! ballot in the same step; [`Along`] counts these promises. A quorum that did both has answered the next prepare
-//! request in advance: it has promised, and its accepted value is the value just chosen. The proposer keeps the ballot
-//! ([`Kept`]), and its next batch skips the prepare phase.
+//! An accept request names the ballot that its proposer will use next. An acceptor that accepts the value promises that ballot in the same
+//! step; [`Along`] counts these promises. A quorum that did both has answered the next prepare request in advance: it has promised, and its
+//! accepted value is the value just chosen. The proposer keeps the ballot ([`Kept`]), and its next *batch* of operations on the row skips
+//! the prepare phase.
 //!
 //! Three rules make this as safe as an ordinary ballot:
 //!
@@ -31,12 +31,12 @@ pub struct Along {
 pub struct Kept {
     /// The ballot.
     pub ballot: Ballot,
-    /// The previous ballot. The quorum accepted its value, which is therefore the base of the next batch.
+    /// The previous ballot. The quorum accepted its value, so the next batch is applied to that value.
     pub after: Ballot,
 }
 
 impl Along {
-    /// Starts without promises.
+    /// Creates a count for a ballot that no acceptor has promised yet.
     pub fn new(ballot: Ballot) -> Along {
         Along {
             ballot,
@@ -44,7 +44,7 @@ impl Along {
         }
     }
 
-    /// Starts with the promises of these acceptors.
+    /// Creates a count for a ballot that the acceptors in `by` have already promised.
     pub fn promised(ballot: Ballot, by: &[NodeId]) -> Along {
         Along {
             ballot,
@@ -66,9 +66,9 @@ impl Along {
 }
 
 impl Kept {
-    /// The base of the next batch: the previous ballot's value from the proposer's own slot. Returns `None` if the slot
-    /// has another value or has promised a higher ballot. Another proposer has then intervened, so the batch needs a
-    /// prepare phase.
+    /// The value to which the next batch is applied: the previous ballot's value, read from `slot`, the proposer's own acceptor state for
+    /// the row. Returns `None` if the slot has another value or has promised a higher ballot. Another proposer has then intervened, so the
+    /// batch needs a prepare phase.
     pub fn base(&self, slot: &Slot, rules: Rules) -> Option<Base> {
         let holds = slot.accepted == self.after || rules.broken(Mutant::KeptOnOldValue);
         (holds && slot.promised <= self.ballot).then(|| Base {

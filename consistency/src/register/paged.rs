@@ -27,7 +27,7 @@ use crate::version::Ballot;
 /// The first bytes of a head.
 const HEAD_PREFIX: [u8; 3] = [FORMAT, 0x80, 0];
 
-/// The last byte in the storage key of a slot's first page. Pages sort after the head, so a deletion in key order never leaves a head
+/// The last byte in the storage key of a row's first page. Pages sort after the head, so a deletion in key order never leaves a head
 /// without its pages.
 const FIRST_PAGE: u8 = 0x80;
 
@@ -129,10 +129,10 @@ fn head_fields(record: &Bytes) -> Option<Decoder> {
 }
 
 impl Accepted {
-    /// Decodes the record that a slot stores under [`layout::ACCEPTED`], in any stored format.
+    /// Decodes the record that an acceptor stores for a row under [`layout::ACCEPTED`], in any stored format.
     ///
-    /// The value lacks its request IDs if they are stored in separate records. Use it to inspect the ballot and the state, and never
-    /// as a vote.
+    /// The value lacks its request IDs if they are stored in separate records. Use it only to inspect the ballot and the state. Never
+    /// report it to a proposer as the accepted value.
     ///
     /// # Errors
     /// [`DecodeError`] if the record is malformed.

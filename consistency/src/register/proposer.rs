@@ -1,7 +1,7 @@
 //! The proposer's rules: computing a base from promises, and a proposal from the base.
 //!
-//! An [`Attempt`] collects promises for one ballot. A quorum of promises yields a [`Base`]: the accepted value with the
-//! highest ballot, merged with the reported eventual states. [`Base::propose`] applies batches to that value.
+//! An [`Attempt`] collects promises for one ballot. A quorum of promises yields a [`Base`]: the accepted value with the highest ballot,
+//! merged with the reported eventual states. [`Base::propose`] applies *batches*, which are lists of operations on the row, to that value.
 //!
 //! A replica's *eventual state* is the row that results from its applied log entries. To *absorb* that state is to merge it into the value
 //! that will be proposed.
@@ -17,12 +17,12 @@ use crate::session::Context;
 use crate::value::State;
 use crate::version::Ballot;
 
-/// A replica's eventual state of a row, with the context that a read of it returns.
+/// A replica's eventual state of a row, with the timestamps that a read of it adds to the session token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Eventual {
     /// The row's state.
     pub state: State,
-    /// The session context that a read of the state returns.
+    /// The timestamps that a read of the state adds to the session token.
     pub context: Context,
 }
 
@@ -129,8 +129,8 @@ impl Base {
         base
     }
 
-    /// Absorbs the coordinator's own eventual state. Sessions rely on that state, and the coordinator's promise may not
-    /// be in the quorum. Without this step, a session could miss its own eventual writes.
+    /// Absorbs the proposer's own eventual state. The proposer's client sessions may have seen that state, and the proposer's promise may
+    /// not be in the quorum. Without this step, a session could miss its own eventual writes.
     pub fn absorb(&mut self, own: &Eventual, rules: Rules) {
         self.absorbed |= self.value.lacks(&own.state);
         self.value.absorb(&own.state, &own.context, rules);

@@ -12,6 +12,9 @@
 //! The reader sends an unproven candidate to the acceptors again under its original ballot, which does not disturb any
 //! writer. The read is proposed like a write if a response names a higher chosen ballot, or has eventual writes that
 //! the candidate lacks. [`Decision`] lists these cases.
+//!
+//! An acceptor's *eventual state* of a row is the result of the log entries that it has applied. It can contain eventual writes that no
+//! accepted value includes yet.
 
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -137,7 +140,7 @@ mod tests {
     use crate::version::Origin;
 
     #[test]
-    fn quorum_proves_the_newest_ballot_despite_older_responses() {
+    fn read_returns_the_value_that_a_quorum_accepted_even_if_a_response_has_an_older_one() {
         let region = |r: u8| (u16::from(r) * 3..u16::from(r) * 3 + 3).map(NodeId);
         let regions = (0..3).map(|r| (RegionId(r), region(r).collect()));
         let voters = Voters::new(regions.collect());

@@ -4,7 +4,8 @@
 //! state:
 //!
 //! * The *strong version*, which increases with every strong write.
-//! * The session contexts of its writers, which a reader adds to its own session.
+//! * The *session contexts* of its writers: the timestamps of the writes that their sessions had seen. A reader adds them to its own
+//!   session.
 //! * The latest request ID and outcome of each recent session, so that a client's retry is not applied twice.
 //! * The recent batches of each proposer, so that a batch that is proposed again under a new ballot takes effect once.
 //!
@@ -12,6 +13,10 @@
 //! batch that is older than its proposer's recorded batches. The value remembers the 64 proposers that wrote last. If a
 //! batch is older than the last write of all 64, its record may have been evicted, so its writes without a request ID
 //! get [`Outcome::Unknown`] too.
+//!
+//! A *batch* is a list of operations on the row that one node proposes together. To *absorb* eventual writes is to merge them into the
+//! value. *Siblings* are the concurrent values of a multi-value register, and a *bundle* is a group of registers that is stored as one
+//! value.
 
 mod expiring;
 mod last_version;
@@ -60,7 +65,8 @@ pub struct StrongValue {
 struct Groups {
     /// Batches with lower numbers are finished or abandoned.
     watermark: u64,
-    /// When the last batch took effect. It is never below the number of an applied batch, and never decreases.
+    /// When the last batch took effect. Batch numbers are clock values too, and this time is never below the number of an applied batch. It
+    /// never decreases.
     hlc: Hlc,
     groups: Vec<Group>,
 }
@@ -75,7 +81,7 @@ struct Group {
 /// The action of a strong operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Reads the row. Proposing the read absorbs the quorum's eventual state.
+    /// Reads the row. A read is proposed so that the chosen value absorbs the eventual writes that the quorum has.
     Read,
     /// Writes a register.
     Put(Bytes),
@@ -158,12 +164,12 @@ pub struct Place {
     pub hlc: Hlc,
     /// The row's value type.
     pub value_type: ValueType,
-    /// The upper bounds that replace the shard's garbage-collected values.
+    /// Upper bounds for the ballots, versions and request times of the shard's garbage-collected rows.
     pub floor: Watermark,
     /// The number of sessions whose latest request ID the value records. In production, it is
     /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX).
     pub dedup_sessions: usize,
-    /// The protocol rules in force. Tests can break one rule with a mutant.
+    /// The protocol rules in force. Tests can break one rule on purpose with a `Mutant`.
     pub rules: Rules,
 }
 
@@ -183,8 +189,9 @@ impl StrongValue {
         let issued = self.dedup.iter().map(behind).max();
         Watermark {
             ballot: promised,
-            // Only the versions that appear in the state must never be reused. A counter's state contains no versions, so cap its
-            // contribution. Otherwise a busy counter could use up the versions of all new rows in its shard.
+            // The watermark must cover the versions that appear in the state, but it need not cover `strong_version`, so cap that number. A
+            // counter's state contains no versions. Without the cap, a busy counter could make all new rows in its shard start near the
+            // highest version.
             strong_version: self.strong_version.min(COLLECTED_VERSION_MAX).max(state),
             issued: self.dedup_watermark.max(issued.unwrap_or(Hlc::ZERO)),
         }
@@ -254,7 +261,7 @@ impl StrongValue {
         eventual.beyond(self.state.as_ref())
     }
 
-    /// The row's etag, ignoring expiry. Empty if the row was never written.
+    /// The row's etag, computed as if the value had not expired. Empty if the row was never written.
     pub fn etag(&self) -> Bytes {
         self.state.as_ref().map_or_else(Bytes::new, State::etag)
     }
@@ -411,8 +418,8 @@ impl StrongValue {
     }
 
     fn next_version(&self, index: u16, rules: Rules) -> u32 {
-        // Each operation of a batch takes its own version, because operations with the same version could overwrite each
-        // other. Only a mutant shares one.
+        // Each operation of a batch takes its own version, because operations with the same version could overwrite each other. They share
+        // a version only if a test breaks this rule on purpose.
         let shared = rules.broken(Mutant::GroupSharesDot) && index > 0;
         self.latest_version().saturating_add(u32::from(!shared))
     }
@@ -447,8 +454,8 @@ impl StrongValue {
                 let after = self.bundle().ok()?.written(&alteration.writes)?;
                 register(after.stored())
             }
-            // A counter that already contains a reset proves that all nodes can read stored format 3, so write a reset even if the
-            // coordinator has not learned of that format yet.
+            // A *reset* cancels the observed increments, and needs stored format 3. A counter that already contains one proves that all
+            // nodes can read that format, so write a reset even if the node that received the delete does not know this yet.
             Action::Delete if self.state.as_ref().is_some_and(State::has_reset) => {
                 Some(State::counter_reset(self.state.as_ref()))
             }

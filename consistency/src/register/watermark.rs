@@ -4,7 +4,7 @@
 //! empty. The shard's [`Watermark`] gives it three upper bounds:
 //!
 //! * The slot counts as having promised every ballot that a dropped slot had promised.
-//! * New writes get strong versions above those of the dropped values.
+//! * New writes get higher *strong versions*, the numbers that order a row's strong writes, than the dropped values had.
 //! * A request that a dropped value may have remembered gets an unknown outcome instead of being applied again.
 //!
 //! One watermark is enough for all rows of a shard, because a bound that is too high for a row is safe. It costs

@@ -71,8 +71,8 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
 fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
     let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
     match (command, level) {
-        // A restore is allowed even in a `strong_only` keyspace. There, the client then runs strong operations that
-        // absorb the restored rows.
+        // A restore is allowed even in a `strong_only` keyspace, which rejects other eventual writes. The client then runs a strong
+        // operation on each restored row, which makes the row part of the chosen value.
         (Command::Merge(..), Level::Eventual) => Ok(()),
         (Command::Merge(..), Level::Session | Level::Strong) => refuse(
             Reason::LevelNotSupported,

@@ -1,8 +1,8 @@
 //! Compares a replica's state in memory with its store.
 //!
-//! A step must store everything that a restart needs in the same batch as the change itself. If it does not, the bug shows only when the
-//! node crashes before the next write of that record. The audit finds such a bug without a crash. It reads all metadata and all slots (the
-//! acceptor state of each row), so only tests call it.
+//! Each *step*, the handling of one event, must store everything that a restart needs in the same batch as the change itself. If it does
+//! not, the bug shows only when the node crashes before the next write of that record. The audit finds such a bug without a crash. It reads
+//! all metadata and all slots (the acceptor state of each row), so only tests call it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -19,8 +19,8 @@ use super::shard::{LogState, LogStates, RowCopy, Shard, Watermarks};
 use super::stored::read_named;
 
 impl Replica {
-    /// Describes each difference between this replica's state and the state that it would load from `reader`. Also
-    /// reports each total that is not the sum over the shards. `reader` must show the writes of all steps.
+    /// Describes each difference between this replica's state and the state that it would load from `reader`. Also reports each cached
+    /// total (`tally.rs`) that differs from the sum over the shards. `reader` must show the writes of all steps.
     ///
     /// # Errors
     /// [`Damaged`] if a record of metadata or of a slot is damaged.

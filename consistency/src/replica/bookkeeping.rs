@@ -3,6 +3,9 @@
 //!
 //! They must be in the same atomic batch as the entries and rows that they describe. Only their last values matter, and
 //! no step reads them. They are therefore written once, when the caller ends the batch.
+//!
+//! A *step* is the replica's handling of one event. The caller stores the writes of several steps as one *batch*. An *origin* identifies
+//! the only writer of a log: a node ID plus a random *incarnation* number.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +37,7 @@ impl Bookkeeping {
 }
 
 impl Replica {
-    /// The writes that end the open batch.
+    /// Returns the writes of all out-of-date records. The caller adds them to the current batch before it stores that batch.
     pub(crate) fn end_batch(&mut self) -> Vec<Write> {
         if self.rules.broken(Mutant::BatchOmitsLogPositions) {
             self.bookkeeping.log_positions.pop_last();

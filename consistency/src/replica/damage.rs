@@ -1,6 +1,6 @@
 //! The reaction to a damaged record or to lost data, shared by all subsystems.
 //!
-//! A damaged row is fetched from a peer. Any other damaged record stops the node from voting.
+//! A damaged row is fetched from a peer. Any other damaged record stops the node from *voting*, that is, from acting as a Paxos acceptor.
 
 use crate::effect::Note;
 use crate::port::{Damaged, Family};
@@ -29,7 +29,8 @@ impl Replica {
         Refusal::not_applied(Reason::Damaged, message)
     }
 
-    /// Puts this node into the `lost` state, unless it is already in that state.
+    /// Puts this node into the `lost` state, in which it does not vote and recovers its data from peers. Does nothing if that recovery is
+    /// already running.
     pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
         let last_ping = self.sessions.newest_ping();
         self.membership.lose(turn, self.shards.keys(), last_ping);

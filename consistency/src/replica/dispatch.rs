@@ -1,15 +1,16 @@
 //! The entry point of the state machine. [`Replica::handle`] routes each event to the subsystem that handles it.
 //!
-//! This is the highest layer: it calls all other subsystems, and none of them calls it. A step has five parts:
+//! This is the highest layer: it calls all other subsystems, and none of them calls it. The handling of one event is a *step*, which has
+//! five parts:
 //!
 //! 1. Determine the current time, taking the clocks of peers into account.
 //! 2. Run the timers that are due.
 //! 3. Handle the event. A message from a peer is dropped if it comes from another cluster, from an unknown node or from
 //!    an earlier run of the peer, or if its timestamp is too far ahead.
 //! 4. Handle the internal events that subsystems have queued, until none is left.
-//! 5. Add the clock's upper bound to the step's writes if needed, and note the changed log positions for the end of the batch.
-//!    Then emit the writes, followed by the messages and replies.
-//!    Each message of the strong register names the newest write that it depends on, so that it need not wait for later writes.
+//! 5. If needed, store a new upper bound for the clock, from which the clock resumes after a restart. Note the changed log positions, which
+//!    are stored when the caller ends its batch of writes. Then emit the writes, followed by the messages and replies. Each message of a
+//!    strong operation names the newest store write that it depends on, so that it need not wait for later writes to be synced.
 //!
 //! No internal event outlives its step, and log positions are stored in the same batch as the entries and rows that
 //! they describe.
@@ -71,7 +72,7 @@ impl Replica {
         effects.extend(tasks.into_iter().map(Effect::Task));
     }
 
-    /// Handles one event. If `tasks` is given, the timers that scan the store are added to it instead of being run.
+    /// Handles one event. If `tasks` is given, the due timers whose work scans the store are added to it instead of being run.
     pub(crate) fn dispatch(
         &mut self,
         now: Now,
@@ -143,7 +144,7 @@ impl Replica {
             && let Some(peer) = self.peers.get(&envelope.from)
         {
             let trip = peer.trip_of(heartbeat.echo, now.monotonic);
-            // Older versions do not report their clock, so use the message's timestamp.
+            // Older releases do not report their clock in heartbeats, so use the message's timestamp.
             let told = HeartbeatTime {
                 clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
                 agreed_ms: heartbeat.agreed_ms,

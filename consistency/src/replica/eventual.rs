@@ -5,9 +5,9 @@
 //! the row instead of the command. For example, an increment by 2 is logged as "this writer's total is now 7", which is
 //! safe to apply twice.
 //!
-//! Both levels use the same code. A session request arrives here only after `sessions/` has confirmed that the replica
-//! has every write in the session token. A write involves another region only if the client sets `ack_regions`, or if a
-//! quota needs the shares of other nodes.
+//! Both levels use the same code. A session request arrives here only after `sessions/` has confirmed that the replica has every write in
+//! the session token. A write involves another region only if the client sets `ack_regions`, or if a quota needs the shares of other nodes.
+//! A *quota* is a counter that never goes below zero, and a node's *share* is the part of it that the node can spend alone.
 //!
 //! # Invariants
 //!
@@ -56,7 +56,8 @@ pub(super) struct EventualState {
 }
 
 impl EventualState {
-    /// Creates the state at startup. An earlier run may have accepted any request that was issued before `clock`.
+    /// Creates the state at startup. `clock` is the stored upper bound of the previous run's clock, so an earlier run may have accepted any
+    /// request that was issued before it.
     pub(super) fn new(clock: Hlc) -> EventualState {
         EventualState {
             share_waiters: escrow::ShareWaiters::new(),
@@ -70,7 +71,7 @@ impl EventualState {
         &mut self.recent
     }
 
-    /// Removes the state of a job that has ended.
+    /// Removes the state of a request that has ended.
     pub(super) fn forget(&mut self, id: JobId) {
         self.share_waiters.remove(&id);
     }

@@ -1,7 +1,7 @@
 //! Notifications from a subsystem to the subsystems above it.
 //!
-//! A subsystem cannot call a higher one, so it queues an event in the [`Turn`](super::step::Turn). `dispatch.rs`
-//! handles the event in the same step, after the subsystem has returned.
+//! A subsystem cannot call a higher one, so it queues an event in the [`Turn`](super::step::Turn). `dispatch.rs` handles the event after
+//! the subsystem has returned, and before the replica takes its next input.
 
 use crate::key::{NodeId, ShardId};
 
@@ -10,12 +10,12 @@ use super::pending::JobId;
 /// Queued events are handled in the order of these variants. An event that is queued twice is handled once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum InternalEvent {
-    /// This node has lost data and has stopped voting.
+    /// This node has lost data and has stopped voting as a Paxos acceptor.
     VoteLost,
     /// A peer has sent all of its data for a shard.
     Fetched(NodeId, ShardId),
-    /// The log truncation pass found a shard whose transfer is still in progress. Log entries may have made the transfer unnecessary, and
-    /// it should then end, because repair and tombstone collection wait for it.
+    /// Log truncation has visited a shard whose rows are still being copied from a peer. Log entries may have delivered the same data in
+    /// the meantime. The copy should then end, because repair and tombstone collection wait for it.
     StillCopied(ShardId),
     /// Entries of this node have been committed in a shard.
     Committed(ShardId),

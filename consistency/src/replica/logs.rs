@@ -61,8 +61,8 @@
 //!
 //! # Invariants
 //!
-//! 1. A replica stores and applies each log in order and without gaps, so one number describes its progress. A shard
-//!    transfer can skip entries, because the rows contain their effects.
+//! 1. A replica stores and applies each log in order and without gaps, so one number describes its progress. A replica that copies the
+//!    shard's rows from a peer (a *shard transfer*) can skip entries, because the rows contain their effects.
 //! 2. Only committed entries are applied, acknowledged to a client or sent to another region. A void entry therefore
 //!    never becomes visible.
 //! 3. `applied` never decreases while the replica holds the shard. A seal removes only entries that are not applied.

@@ -6,8 +6,8 @@
 //!   cannot detect because no log entry is missing.
 //! - The *conflict log* keeps register values that were overwritten by a concurrent write.
 //!
-//! Neither collection nor repair may bring back a deleted row. Both can be interrupted at any point and repeated. They
-//! scan rows in small batches, because client requests wait while a step runs.
+//! Neither collection nor repair may bring back a deleted row. Both can be interrupted at any point and repeated. They scan rows in small
+//! batches, because client requests wait while a batch is processed.
 //!
 //! Maintenance has its own timer, which normally fires once per second. It does not share the heartbeat timer, which
 //! fires 50 times per second while a request is waiting for an unreachable region.

@@ -1,14 +1,13 @@
 //! Membership: keeps a replica correct while nodes restart, stop responding, lose their disks, join and leave.
 //!
-//! Replication and the strong register assume that an acceptor remembers every *vote* (every promise and every accepted
-//! value), that a writer never reuses the position of a committed log entry, and that all nodes agree on the replicas
-//! of each shard. This module maintains those conditions. `docs/internals/membership.md` gives an overview without
-//! code.
+//! Replication and strong operations assume that an acceptor remembers every *vote* (every promise and every accepted value), that a writer
+//! never reuses the position of a committed log entry, and that all nodes agree on the replicas of each shard. This module maintains those
+//! conditions. `docs/internals/membership.md` gives an overview without code.
 //!
 //! # Terms
 //!
-//! - A *store* is the content of one node's data directory. A node can outlive its store, so the protocols distinguish
-//!   the two.
+//! - A *store* is the content of one node's data directory. A node can outlive its store, so the protocols distinguish the two. A *start*
+//!   is one run of the node's process.
 //! - A *holder* is a node that stores a shard. A *neighbour* is another holder in the same region.
 //! - A node's state (`Standing`) is `Asking` while its peers confirm its store after startup, `Voting` in normal
 //!   operation, or `Lost` while it recovers lost data.
@@ -72,15 +71,16 @@ pub(super) struct Membership {
     transfers: transfer::stage::Transfers,
     silence: absence::UnresponsivePeers,
     standing: Standing,
-    /// The store sequence when the store was opened. If peers have not confirmed the latest starts, this is the value from the first of
-    /// those starts. A peer that saw a higher value proves that the store lost data.
+    /// The *store sequence*, a counter that increases as the node writes, when the store was opened. If earlier starts ended before peers
+    /// confirmed the store, this is the value from the first of those starts. A peer that saw a higher value proves that the store lost
+    /// data.
     opened_sequence: u64,
     /// The highest store sequence that a peer has reported from an earlier start of this node.
     seen_by_peers: u64,
     /// Whether peers confirmed the store during the previous run, if there was one.
     previous_start_confirmed: bool,
     opened_newest: Hlc,
-    /// Requests that wait until the node knows whether it can continue its logs.
+    /// Requests that wait until peers have confirmed the store, because only then does the node know where its own logs end.
     held_back: start::DeferredRequests,
     /// The progress of recovery, if this node has lost data.
     loss: Option<lost::LossRecovery>,
@@ -144,7 +144,7 @@ impl Membership {
         &self.deciding
     }
 
-    /// Handles the restart of a peer.
+    /// Handles the restart of a peer: stops counting its acceptance of the proposed configuration, because it may have lost its disk.
     pub(super) fn on_peer_restart(&mut self, of: NodeId) {
         self.deciding.forget_acceptance(of);
     }
@@ -169,7 +169,7 @@ impl Membership {
         self.held_back.until = std::time::Duration::ZERO;
     }
 
-    /// Removes a finished job from the deferred jobs.
+    /// Removes a finished request from the deferred requests.
     pub(super) fn forget(&mut self, id: JobId) {
         self.held_back.jobs.remove(&id);
     }
@@ -181,7 +181,7 @@ impl Replica {
         self.membership.standing == Standing::Voting
     }
 
-    /// Whether this node has lost data and has not been readmitted yet.
+    /// Whether this node has lost data and has not finished recovering it.
     pub(crate) fn is_lost(&self) -> bool {
         self.membership.standing == Standing::Lost
     }

@@ -1,11 +1,14 @@
 //! The wrong implementations of strong reads that [mutants](crate::mutants) use.
+//!
+//! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
 use super::Reading;
 use crate::mutants::{Mutant, Rules};
 use crate::register::strong_value::StrongValue;
 
 impl Reading {
-    /// Joins the quorum's eventual state into a value without proposing the result. `None` unless a mutant does this.
+    /// Merges the eventual writes that the quorum has reported into `value`, and skips the proposal that a correct read would need. Returns
+    /// `None` if the active mutant does not have this bug.
     pub(super) fn join_without_proposal(
         &self,
         value: &StrongValue,

@@ -4,7 +4,8 @@ use super::{Action, Operation, Place};
 use crate::topology::ValueType;
 use crate::value::{Actor, Element, Overflow, State, Update, Writer};
 
-/// The change that an operation makes to a row in state `before`. Returns `None` if expiry plays no part in the write.
+/// The change that an operation makes to a row in state `before`. Returns `None` if expiry plays no part in the write. The caller then
+/// computes the change without expiry.
 pub(super) fn change(
     before: Option<&State>,
     operation: &Operation,

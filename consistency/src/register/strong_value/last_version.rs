@@ -1,8 +1,9 @@
 //! Orders the strong writes of a row whose strong version has reached `u32::MAX`.
 //!
-//! The stored version has 32 bits, so it stays at that value. Each type continues with another 64-bit number that its state already
-//! has: a register with its timestamp, a set element with the ID of its add, and siblings with their IDs. Tombstone collection never
-//! removes such a row, so these numbers do not restart.
+//! The *strong version* increases with every strong write, and normally orders those writes. It has 32 bits, so it stays at `u32::MAX`.
+//! Each value type then orders its writes by a 64-bit number that its state already has: a register by its timestamp, a set element by the
+//! ID of its add, and the concurrent values (*siblings*) of a multi-value register by their IDs. Tombstone collection never removes such a
+//! row, so these numbers do not restart.
 
 use super::{Place, StrongValue};
 use crate::clock::Hlc;

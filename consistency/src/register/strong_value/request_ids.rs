@@ -1,7 +1,8 @@
-//! The table of request IDs in a strong value: the latest request of each recent session, and its outcome.
+//! The table of request IDs that is chosen together with a row's value, so that a retried strong write is not applied twice. It holds the
+//! latest request of each recent session, and that request's outcome.
 //!
-//! A full table has about 63 kB, and a write changes one or two of its entries. Copies of a table therefore share their entries,
-//! and [`RequestIds::changes_since`] finds the entries that an acceptor must store or a link must send.
+//! A full table has about 63 kB, and a write changes one or two of its entries. Copies of a table therefore share their entries, and
+//! [`RequestIds::changes_since`] finds the entries that an acceptor must store or a node must send to a peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Tests of the request IDs, batches, versions and totals that a strong value records.
+//!
+//! A *batch* is a list of operations on one row that a proposer submits together. The *strong version* counts a row's strong writes. The
+//! value records a limited number of request IDs, and its *watermark* is the issue time below which a request's record may have been
+//! evicted.
 
 use super::*;
 use crate::key::NodeId;
@@ -372,7 +376,8 @@ fn strong_counter_delete_and_a_concurrent_eventual_delete_cancel_an_increment_on
     assert_eq!(value.state.as_ref(), Some(&eventual));
     increment(&mut value, 3, None);
     assert_eq!(total(&value), 1);
-    // A coordinator that has not learned of format 3 yet still resets this counter.
+    // A node that has not learned of stored format 3 yet proposes `Delete` instead of `RemoveElement`. The counter already contains a
+    // reset, so `Delete` resets it too.
     let delete = [operation(Action::Delete, None)];
     apply(&mut value, &delete, place(4, ValueType::Counter));
     assert!(!value.state.unwrap().is_found(Hlc::ZERO));
@@ -434,7 +439,7 @@ fn encoded_with_all_sessions(value_type: ValueType, action: &Action) -> usize {
     value.to_record().len()
 }
 
-/// Measures the bytes that request IDs add to every vote that carries the value. See
+/// Measures the bytes that request IDs add to every Paxos message that carries the value. See
 /// `docs/internals/decisions/0009-request-ids-travel-with-the-value.md`.
 #[test]
 fn a_full_table_of_request_ids_stays_within_its_size_budget() {
@@ -446,7 +451,7 @@ fn a_full_table_of_request_ids_stays_within_its_size_budget() {
 }
 
 #[test]
-fn every_type_stays_writable_after_the_last_strong_version() {
+fn registers_and_sets_stay_writable_after_the_strong_version_reaches_its_maximum() {
     let put = |text: &'static str| Action::Put(text.into());
     let replace = |text: &'static str| Action::CompareAndSet(Expect::Absent, Some(text.into()));
     for (value_type, add, remove) in [
@@ -481,7 +486,7 @@ fn every_type_stays_writable_after_the_last_strong_version() {
 }
 
 #[test]
-fn a_counter_accepts_increments_after_the_last_strong_version() {
+fn a_counter_accepts_increments_after_the_strong_version_reaches_its_maximum() {
     let mut value = StrongValue {
         strong_version: u32::MAX - 1,
         ..StrongValue::default()

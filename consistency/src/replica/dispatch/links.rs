@@ -1,5 +1,8 @@
 //! Peer events that concern several subsystems: checking the sender of a message, connecting, disconnecting, and
 //! sending and receiving heartbeats.
+//!
+//! A node's *store sequence* is a counter that increases as the node writes. Peers record it, so that they can detect a store that was
+//! emptied or rolled back.
 
 use std::time::Duration;
 
@@ -53,8 +56,7 @@ impl Replica {
             self.forget_replica(envelope.from);
         }
         if first {
-            // Store the peer's store sequence (its count of writes) now, so that this node notices if the peer restarts with
-            // an empty store.
+            // Store the peer's store sequence now, so that this node notices if the peer restarts with an empty store.
             self.store_seen(turn, envelope.from);
         }
         true
@@ -89,8 +91,8 @@ impl Replica {
         peer.answered_at = Some(now);
         peer.reset_connection_state();
         self.send_configuration(turn, node);
-        // The startup check asks the peer what it has seen of this node's earlier runs. A node that lost data sends it too, because the
-        // peer may know a higher start number for this node, and would then drop this node's messages.
+        // The startup check asks the peer what it has seen of this node's earlier runs. A node that lost data sends it too. Each run has a
+        // start number, and a peer that knows a higher one for this node would drop this node's messages.
         if !self.votes() {
             self.send_startup_check(turn, node);
         }
@@ -176,8 +178,8 @@ impl Replica {
         peer.remembers = heartbeat.remembers;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
         (peer.takes_more, peer.applied) = (heartbeat.takes_more, heartbeat.applied);
-        // A heartbeat lists the changes since an earlier heartbeat. Ignore the list if this node missed that earlier
-        // heartbeat. This node then sends no echo for it, so the peer's next heartbeat lists all logs.
+        // A heartbeat lists the log positions that have changed since an earlier heartbeat. Ignore the list if this node missed that
+        // earlier heartbeat. This node then does not acknowledge (*echo*) the heartbeat, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {
             self.apply_heartbeat(turn, from, heartbeat, hlc, sent_at);
             self.end_lateness(turn, from);
@@ -186,8 +188,8 @@ impl Replica {
             self.forget_replica(from);
             self.drop_votes_of_lost();
         }
-        // The peer has started voting. Store its store sequence, so that this node recognizes an older copy of the peer's
-        // disk even after a crash.
+        // The peer has started voting as a Paxos acceptor. Store its store sequence, so that this node recognizes an older copy of the
+        // peer's disk even after a crash.
         if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
             self.store_seen_of(turn, from);
         }

@@ -1,4 +1,5 @@
-//! Predicts the reads of a read-only function by running it, so that the prediction cannot differ from the step.
+//! Predicts which records the replica will read when it handles an event, so that they can be loaded into memory beforehand. The prediction
+//! runs the same read-only function as the handler, on a reader that requests each record, so the two cannot diverge.
 
 use std::cell::RefCell;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -11,7 +12,7 @@ use crate::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange};
 /// A reader that requests each record from a [`Prefetcher`]. A record that is not in memory yet reads as absent, and ends a scan.
 pub(super) struct PrefetchReader<'a> {
     reads: RefCell<&'a mut dyn Prefetcher>,
-    /// The number of records in the first and in the largest request of a scan.
+    /// A scan is prefetched in requests of growing size. This range gives the number of records in its first and in its largest request.
     records: RangeInclusive<usize>,
     /// The byte limit of each request.
     bytes: usize,

@@ -38,8 +38,8 @@ impl Replica {
         };
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
-        // Advance the clock to the request's issue time, so that the clock's stored upper bound covers that time. After
-        // a restart, the node then knows that it may have served the request.
+        // Advance the clock to the request's issue time, so that the upper bound that the node stores for its clock covers that time. After
+        // a restart, the node can then tell from the issue time that it may already have served the request.
         let known = match issued {
             Some(issued) if admitted.is_ok() => self.clock.adopt(issued),
             _ => Ok(()),

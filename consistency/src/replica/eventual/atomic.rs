@@ -1,8 +1,8 @@
 //! Atomic writes: changes to several rows of one partition key that take effect together or not at all.
 //!
-//! The rows of a partition key are in one shard, so all changes fit in one log entry. Every replica applies an entry in
-//! one step, and stores the step as one batch. Readers therefore never see a partial write, and no commit protocol is
-//! needed. The `strong` level has no equivalent, because a strong operation covers one row.
+//! The rows of a partition key are in one shard, so all changes fit in one log entry. Every replica applies all changes of an entry at
+//! once, and stores them in one atomic batch. Readers therefore never see a partial write, and no commit protocol is needed. The `strong`
+//! level has no equivalent, because a strong operation covers one row.
 
 use std::collections::BTreeSet;
 
@@ -117,7 +117,7 @@ fn written(change: &Command) -> Option<&Bytes> {
     }
 }
 
-/// Builds a separate request for one change.
+/// Builds a request that contains only one change, so that the code for single writes can validate and compute that change.
 fn alone(request: &Request, change: &Command) -> Request {
     Request {
         ack_regions: request.ack_regions,

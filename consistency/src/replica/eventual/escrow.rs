@@ -1,4 +1,5 @@
-//! Spends quotas, and moves shares to the node that needs them. `value/quota.rs` defines quotas and shares.
+//! Spends quotas, and moves shares to the node that needs them. A *quota* is a counter that never goes below zero. A node's *share* is the
+//! part of a quota that it can spend without contacting other nodes (`value/quota.rs`).
 //!
 //! A write that fits in the node's own share needs no other node. A larger write waits while the node requests the
 //! missing amount from other replicas, nearest first. Each of them transfers the requested amount, plus enough of its
@@ -107,8 +108,9 @@ impl Replica {
             return quota.share(|_| true);
         }
         match self.membership.standing() {
-            // Late writes (from before this region's eviction) may have spent the shares of this node's earlier incarnations, so count only
-            // the shares of the current incarnation.
+            // This node replaced its store after an operator evicted its region, and has not yet merged the writes that only the old store
+            // had. Those writes may have spent the old store's shares, so count only the shares of the current store, which has its own
+            // incarnation number.
             Standing::Voting if self.awaits_late_writes() => {
                 let present = |origin: &&Origin| origin.incarnation == self.me.incarnation;
                 let own = self.logs.origins().iter().filter(present);
@@ -118,8 +120,8 @@ impl Replica {
             Standing::Asking { .. } if self.rules.broken(Mutant::SharesTakenInDoubt) => {
                 quota.share(|node| node == self.me.node)
             }
-            // Peers have not confirmed the store yet, so earlier runs may have spent their shares in log entries that this store has lost.
-            // Count only the share of the log that this run has started.
+            // After a restart, peers have not yet confirmed that this store is complete. Earlier runs may have spent their shares in log
+            // entries that the store has lost. Count only the share of the log that this run has started.
             Standing::Asking { .. } => {
                 let fresh = self.logs.fresh_origin();
                 fresh.map_or(0, |origin| quota.share_of(*origin))

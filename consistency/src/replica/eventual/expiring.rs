@@ -61,7 +61,8 @@ impl Replica {
             _ => return None,
         };
         let mut observed = before.cloned();
-        // The new totals build on this node's previous totals, including those in entries that the region has not committed yet.
+        // A counter stores each writer's running totals. The new totals build on this node's previous totals, including those in log
+        // entries that the region has not committed yet.
         if matches!(update, Update::Increment(_) | Update::Reset) {
             for change in self.uncommitted_changes(row) {
                 let observed = observed.get_or_insert_with(|| change.state.clone());

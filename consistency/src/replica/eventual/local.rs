@@ -181,7 +181,8 @@ impl Replica {
             answer,
             level: request.level,
             context,
-            // The reply's timestamp stays within the clock's stored upper bound. A later timestamp would make even a read wait for a sync.
+            // The node stores an upper bound for its clock, and a timestamp may leave the node only if that bound covers it. Stay within
+            // the stored bound, because a later timestamp would make even a read wait for a disk sync.
             hlc: self.clock.within_reserve(),
             receipt: Receipt {
                 staleness: self.staleness(turn.now.monotonic, shard),
@@ -199,7 +200,7 @@ impl Replica {
         request: &Request,
         shard: ShardId,
     ) -> Result<(), Refusal> {
-        // Reads do not get here, and every other command has a row.
+        // The `else` branch is unreachable: only writes reach this function, and every write has a row.
         let Some(row) = request.command.row().cloned() else {
             return Ok(());
         };
@@ -399,8 +400,8 @@ impl Replica {
         self.count(before, row, amount, origin)
     }
 
-    /// A change that adds `amount` to a counter. It contains the new totals of all increments and all decrements by the log writer
-    /// `origin`, so it is safe to apply twice.
+    /// A change that adds `amount` to a counter. It contains the new totals of all increments and all decrements by `origin`, this node's
+    /// identity as a log writer, so it is safe to apply twice.
     fn count(
         &self,
         before: Option<&State>,
@@ -444,7 +445,8 @@ impl Replica {
             })
     }
 
-    /// The changes that together contain all of this node's uncommitted writes to a counter or a quota.
+    /// The changes to a counter or a quota in this node's uncommitted log entries. A change contains running totals, so merging the
+    /// returned changes gives the effect of all those entries.
     pub(crate) fn uncommitted_changes<'a>(
         &'a self,
         row: &'a Row,
@@ -503,7 +505,7 @@ impl Replica {
 
 /// The etag and total that the row will have on this replica after the change.
 fn preview(before: Option<&State>, change: &State) -> (Bytes, i64) {
-    // A register's etag names the write itself, even if another write wins.
+    // For a register, return the etag of this write, even if the row keeps another write that wins over it.
     if matches!(change, State::Register(_)) {
         return (change.etag(), 0);
     }

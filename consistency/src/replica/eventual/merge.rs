@@ -60,8 +60,9 @@ impl Replica {
     }
 
     /// Whether a row from a backup contains only data that has since been deleted here. If the tombstone has been garbage-collected, the
-    /// check uses the shard's `retired` watermark: this node has applied all of the cluster's writes up to that time, except for lost
-    /// writes. Any other write up to that time that is missing from the row must have been deleted.
+    /// check uses the shard's `retired` watermark, the time up to which tombstones have been collected. This node has applied all of the
+    /// cluster's writes up to that time, except for lost writes. Any other write up to that time that is missing from the row must have
+    /// been deleted.
     pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
         let Command::Merge(row, cluster, state) = command else {
             return false;
@@ -105,8 +106,8 @@ impl Replica {
     /// - If tombstones have been collected since the backup, the merge must not restore the writes that they deleted.
     /// - An old write that those tombstones did not delete counts as a new write. Its version is above the tombstones,
     ///   and below all newer writes.
-    /// - A late write from an evicted region (`membership/rejoin/stores`) takes the dot of the merging entry, because no replica will ever
-    ///   apply its original entry.
+    /// - A *late write* is a write that an evicted region acknowledged and that no other region received (`membership/rejoin/stores`). It
+    ///   takes the dot of the merging entry, because no replica will ever apply its original entry.
     pub(crate) fn merge_from_same_cluster(
         &self,
         row: &Row,
@@ -121,8 +122,9 @@ impl Replica {
             State::Register(mut register) => {
                 let forgotten = record.is_none_or(|it| it.retired);
                 let older = register.marker.hlc <= gone && gone > Hlc::ZERO && forgotten;
-                // A late write's strong version may date from before the row's tombstone was collected. Later writes started again at
-                // version 0, and would wrongly lose to it, so lower its version to the row's current one.
+                // A stamp starts with the *strong version*, the number of strong writes that the writer had seen. A late write's strong
+                // version may date from before the row's tombstone was collected. Later writes started again at version 0, and would
+                // wrongly lose to it, so lower its version to the row's current one.
                 let (was, here) = (
                     register.marker.strong_version,
                     record.map_or(0, |it| it.state.strong_version()),
@@ -158,8 +160,8 @@ impl Replica {
         let applied = |dot: Dot| held.is_some_and(|held| held.applied(dot.origin) >= dot.seq);
         let late = |dot: Dot| self.is_late_entry(shard, dot);
         let added = element.adds().any(late);
-        // A late add is logged below as a new add of this node. That add replaces this node's earlier adds, so it takes the later of the
-        // restored and the stored expiry times.
+        // An add that was made in an evicted region and never replicated is logged below as a new add by this node. The new add replaces
+        // this node's earlier adds, so it takes the later of the restored and the stored expiry times.
         let stored = record.map(|it| &it.state).filter(|it| it.present());
         let expiries = [Some(element.expires_at()), stored.map(State::expires_at)];
         let is_permanent = expiries.contains(&Some(Hlc::ZERO));

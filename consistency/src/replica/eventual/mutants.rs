@@ -1,4 +1,6 @@
 //! The wrong implementations of eventual and session operations that [mutants](crate::mutants) use.
+//!
+//! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
 use bytes::Bytes;
 
@@ -14,7 +16,8 @@ use crate::replica::Replica;
 use crate::replica::replies::overflow;
 
 impl Replica {
-    /// Derives a register's context from its stamp, instead of from the entries that changed the row.
+    /// Derives the timestamps that a read of a register adds to the session token from the winning write alone. The correct code uses all
+    /// log entries that changed the row.
     pub(super) fn context_from_stamp(&self, record: &Record) -> Context {
         let State::Register(register) = &record.state else {
             return record.context();
@@ -58,7 +61,7 @@ impl Replica {
     }
 }
 
-/// A counter change that contains one increment instead of the actor's totals.
+/// A counter change that contains only this increment. The correct change contains the writer's running totals.
 pub(super) fn counter_delta(actor: Actor, amount: i64) -> Result<State, Refusal> {
     let delta = Counter::plus((0, 0), amount).map_err(overflow)?;
     Ok(State::Counter(Counter::of(actor, delta)))

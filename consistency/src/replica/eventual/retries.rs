@@ -1,4 +1,7 @@
 //! Remembers recent eventual and session writes by request ID, so that a retry is answered without being applied again.
+//!
+//! A request ID consists of a session ID, the request's number in that session, and its issue time. Memory is bounded, so old requests are
+//! evicted. A *watermark* is the issue time below which a request may have been accepted although it is not remembered.
 
 mod bounded_map;
 
@@ -114,13 +117,14 @@ impl RecentRequests {
         self.unconfirmed_watermark = self.watermark.max(newest);
     }
 
-    /// Makes `unconfirmed_watermark` permanent after recovery, so that lost requests are treated like evicted ones.
+    /// Makes `unconfirmed_watermark` permanent after recovery from a data loss, so that the requests that the lost store may have accepted
+    /// are treated like evicted ones.
     pub(crate) fn confirm_watermark(&mut self) {
         self.watermark = self.watermark.max(self.unconfirmed_watermark);
     }
 
-    /// Records that rebalancing is adding this node. A removed node may have had the same name or number, so the first
-    /// attempt of a retry that names this node may have gone to the removed node.
+    /// Records that rebalancing is adding this node. A retry names the node that received its first attempt. A removed node may have had
+    /// the same name or number as this node, so that attempt may have gone to the removed node.
     pub(crate) fn note_join(&mut self) {
         self.has_joined = true;
     }
@@ -143,8 +147,8 @@ impl RecentRequests {
         self.remember(row, AcceptedRequest { id, here: None });
     }
 
-    /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay
-    /// marked as possibly accepted, because the removed record also stood for them.
+    /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay marked as possibly
+    /// accepted, because the table keeps only the latest request of each session and row, and the removed record represented them too.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
         let key = (id.session, row.clone());
         let elsewhere = |taken: &&AcceptedRequest| taken.id.seq == id.seq && taken.here.is_none();
@@ -158,8 +162,8 @@ impl RecentRequests {
         }
     }
 
-    /// Updates the remembered answers after entries were appended again with new positions and timestamps. A retry then
-    /// waits for the new entry.
+    /// Updates the remembered answers after this node has appended its uncommitted log entries again, with new positions and timestamps. A
+    /// retry then waits for the new entry.
     pub(crate) fn moved(
         &mut self,
         region: RegionId,

@@ -1,7 +1,7 @@
 //! Eventual and session writes to multi-value registers (`value/siblings.rs`).
 //!
-//! A plain put replaces nothing: its value becomes a sibling of the existing values. A write that names the values that
-//! its client has read replaces exactly those values, on every replica that applies the entry.
+//! A plain put replaces nothing: its value is kept next to the existing values. Such concurrent values are *siblings*. A write that names
+//! the values that its client has read replaces exactly those values, on every replica that applies the entry.
 
 use bytes::Bytes;
 

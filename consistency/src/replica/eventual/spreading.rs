@@ -1,11 +1,12 @@
 //! Spreads the shares of each quota across its regions in the background, so that the loss of a region makes only that
 //! region's part unavailable.
 //!
-//! The *even part* of a quota is the sum of the shares in the reachable regions, divided by their number and rounded up. If a region
-//! holds more than the even part plus a quarter, its nodes transfer the excess to the regions that hold less than the even part.
+//! A *quota* is a counter that never goes below zero, and a node's *share* is the part of it that the node can spend alone. The *even part*
+//! of a quota is the sum of the shares in the reachable regions, divided by their number and rounded up. If a region holds more than the
+//! even part plus a quarter, its nodes transfer the excess to the regions that hold less than the even part.
 //!
-//! A transfer uses the same kind of log entry as the response to a request for shares, and a node transfers only its
-//! own share. Spreading therefore cannot oversell, even if the node's view of the other regions is stale.
+//! A transfer uses the same kind of log entry as the response to a request for shares, and a node transfers only its own share. Spreading
+//! therefore cannot take a quota below zero, even if the node's view of the other regions is stale.
 //!
 //! Spreading terminates, because transfers go only from regions above the even part to regions below it. The tolerance
 //! of a quarter keeps small decrements from causing transfers.
@@ -119,7 +120,7 @@ impl Replica {
         self.scan_quotas(turn);
     }
 
-    /// The quota keyspaces that have more than one voting region.
+    /// The quota keyspaces that have more than one voting region. Read-only regions do not count.
     fn quota_keyspaces(&self) -> impl Iterator<Item = KeyspaceId> + '_ {
         let all = (0..).map(KeyspaceId).zip(&self.topology.keyspaces);
         all.filter(|(_, it)| it.value_type == ValueType::Quota)
@@ -127,8 +128,8 @@ impl Replica {
             .filter(|id| self.topology.voting_regions(*id).nth(1).is_some())
     }
 
-    /// Whether this node may transfer shares: it must know its shares and be able to write. Spreading pauses during
-    /// rebalancing, which changes the node that holds the shares of former replicas.
+    /// Whether this node may transfer shares: it must know its shares and be able to write. Spreading pauses during rebalancing. A current
+    /// replica manages the share of each former replica, and rebalancing can change which replica that is.
     fn may_spread(&self) -> bool {
         self.votes()
             && !self.awaits_late_writes()

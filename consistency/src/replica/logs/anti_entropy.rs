@@ -1,4 +1,4 @@
-//! Anti-entropy: finds and fetches the log entries that pushes did not deliver.
+//! Anti-entropy: finds and fetches the log entries that this node missed when their writer pushed them.
 //!
 //! Logs have no gaps, so a *version vector* (a replica's position in each log of a shard) describes exactly which entries the replica has,
 //! as in Scuttlebutt (van Renesse et al. 2008). The cost therefore depends on the number of missing entries. An idle pair of nodes
@@ -68,8 +68,9 @@ impl Replica {
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let mut digests = self.group_digests(turn, with).to_vec();
-        // `stable` change streams wait until the peer has confirmed the entries of evicted nodes, so they need its log positions in these
-        // groups. The peer returns only the groups whose digests differ, so invert the digests to force a difference.
+        // Change streams at level `stable` deliver only the writes that every replica has. If an operator has evicted a region, they wait
+        // until the peer has confirmed that region's entries, so they need its log positions in these groups. The peer returns only the
+        // groups whose digests differ, so invert the digests to force a difference.
         for group in self.groups_with_unconfirmed_evicted_logs(with) {
             digests[group] = !digests[group];
         }
@@ -77,7 +78,8 @@ impl Replica {
         self.send(turn, with, Message::ExchangeRequest { digests });
     }
 
-    /// The groups of shards in which a peer has not confirmed that it holds the entries of evicted nodes.
+    /// The groups of shards in which a peer has not confirmed that it holds the entries of evicted nodes, whose region an operator has
+    /// excluded because it is down.
     fn groups_with_unconfirmed_evicted_logs(&self, with: NodeId) -> BTreeSet<usize> {
         let has_evicted = self.peers.keys().any(|it| self.is_evicted(*it));
         let Some(peer) = self.peers.get(&with).filter(|_| has_evicted) else {
@@ -172,7 +174,7 @@ impl Replica {
     ) {
         let now = self.asked_at(turn);
         for (shard, lag) in lags {
-            // Queue no pull for a shard whose rows are being copied, because a shard transfer uses only the nearest replica.
+            // Queue no pull for a shard whose rows are being copied, because that copy uses only the nearest replica.
             if !self.is_copying(shard)
                 && let Some(peer) = self.peers.get_mut(&from)
             {
@@ -200,7 +202,7 @@ impl Replica {
         }
     }
 
-    /// The time that is used for pull timeouts.
+    /// The current time, for timing out pulls.
     fn asked_at(&self, turn: &Turn<'_>) -> Duration {
         if self.rules.broken(Mutant::PullNotRepeated) {
             return Duration::ZERO;
@@ -344,8 +346,8 @@ impl Replica {
         if more && self.applied_in(shard) > before {
             self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
-            // This node now has all of the peer's data for the shard: the reply answers a pull of the current run, and no entry is missing
-            // up to the positions that the peer has reported.
+            // This node now has all of the peer's data for the shard: the reply answers a pull that this node has sent since it started,
+            // and no entry is missing up to the positions that the peer has reported.
             turn.emit(InternalEvent::Fetched(from, shard));
         }
         self.catch_up(turn, from, None);
@@ -389,8 +391,8 @@ impl Replica {
         held.map_or(0, |held| held.logs.values().map(|log| log.applied).sum())
     }
 
-    /// Called when a shard's version vector has advanced. This node may have caught up with a peer, and waiting sessions may
-    /// be able to continue.
+    /// Handles an advance of a shard's version vector. Records which peers this node has caught up with, and wakes the requests that wait
+    /// for entries of the shard.
     pub(crate) fn progressed(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let Some(held) = self.shards.get(&shard) else {
             return;

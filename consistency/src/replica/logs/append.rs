@@ -1,9 +1,9 @@
 //! Appends entries to the node's own logs, and commits them in the region. This file also receives pushed entries and
 //! acknowledgements.
 //!
-//! A new entry becomes durable with the batch of its step. If the region has one replica of the shard, that commits the
-//! entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a majority has
-//! stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
+//! A new entry becomes durable with the other store writes of the *step*, the handling of the current event. If the region has one replica
+//! of the shard, that commits the entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a
+//! majority has stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
 //!
 //! To *ship* an entry is to push it to other regions. A node's *neighbours* are the other replicas of the shard in its region. A *term* is
 //! a period in which the node appends under one ballot. When a term ends, the region decides where the node's logs end, and uncommitted
@@ -105,7 +105,7 @@ impl Replica {
         }
     }
 
-    /// Makes a reply wait for an entry that this node appended earlier.
+    /// Delays a reply until an entry that this node appended earlier is durable in the requested regions.
     pub(crate) fn await_entry(
         &mut self,
         turn: &mut Turn<'_>,
@@ -219,7 +219,7 @@ impl Replica {
             held.pushed.remove(&(origin, node));
         }
         self.push_to(turn, shard, origin, node);
-        // Report the resend only if the step has other effects. A step that sent nothing must not gain an effect only from this note.
+        // Count the resend only if this step has produced an effect, such as a message. Otherwise nothing was resent.
         if again && turn.has_effects() {
             turn.note(Note::PushedAgain);
         }
@@ -260,9 +260,9 @@ impl Replica {
         turn.emit(InternalEvent::Committed(shard));
     }
 
-    /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them
-    /// back as committed. Pushes to each peer are numbered, so this also skips a number: receivers then see a gap, and do
-    /// not assume that they have all older entries.
+    /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them back as committed.
+    /// The pushes to each peer are numbered, and this function skips a number. Receivers then see a gap, and do not assume that they have
+    /// all older entries.
     pub(crate) fn drop_uncommitted(
         &mut self,
         shard: ShardId,
@@ -342,7 +342,8 @@ impl Replica {
             regions.len() > usize::from(waiting.ack_regions),
             "a write must be durable in the requested regions before its reply"
         );
-        // The receipt of a strong write lists its quorum. Other receipts list the regions in which the write is durable.
+        // A reply's *receipt* tells the client where the write is stored. The receipt of a strong write lists its quorum. Other receipts
+        // list the regions in which the write is durable.
         if let Ok(reply) = &mut waiting.result
             && reply.level != Level::Strong
         {
@@ -372,8 +373,8 @@ impl Replica {
             return;
         }
         let last = last_of(&run);
-        // Use the message, not the local placement, to decide whether the entries are committed. During rebalancing,
-        // the sender may use a different replica set.
+        // Use the message's `committed` field to decide whether the entries are committed. This node's own view of the replica set cannot
+        // decide that, because the sender may use a different replica set during rebalancing.
         let mut near = self.is_near(from) && committed < last;
         if self.rules.broken(Mutant::PushTakenForCommitted) {
             near = self.commits_for(shard, from);
@@ -498,8 +499,9 @@ impl Replica {
         }
     }
 
-    /// Commits pending entries when this node starts voting again, because it then knows that they are not void. This cannot
-    /// be left to acknowledgements: if rebalancing has made this node the only replica in its region, none will arrive.
+    /// Commits pending entries once peers have confirmed this node's store after a restart, or once it has recovered from a data loss. Only
+    /// then does the node know that the entries are not void. This cannot be left to acknowledgements: if rebalancing has made this node
+    /// the only replica in its region, none will arrive.
     pub(crate) fn commit_pending_entries(&mut self, turn: &mut Turn<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {
@@ -588,7 +590,7 @@ pub(crate) fn first_chunk<'a>(
     entries.take_while(fits).cloned().collect()
 }
 
-/// Makes replies wait for a local entry. Drops the replies whose jobs have ended.
+/// Makes replies wait for a local entry. Drops the replies whose requests have already ended.
 fn wait_for(jobs: &mut Jobs, held: &mut Shard, dot: Dot, mut waiting: Vec<PendingReply>) {
     waiting.retain(|it| match jobs.get_mut(&it.job) {
         Some(job) => {

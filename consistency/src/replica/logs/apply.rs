@@ -1,7 +1,7 @@
 //! Stores the entries that peers send, and applies committed entries from all logs to the rows.
 //!
-//! The resulting rows are the *eventual view*, which eventual and session reads return. If the entries have been
-//! truncated, a shard transfer delivers their effects instead (`membership/transfer/rows.rs`).
+//! The resulting rows are the *eventual view*, which eventual and session reads return. If the entries have been truncated, the node gets
+//! their effects by copying the shard's rows from a peer (`membership/transfer/rows.rs`).
 //!
 //! A stored entry is *logged*, and is applied only once it is known to be committed. Until then, it can become *void*: the writer's region
 //! can decide that the log ends before it (`term.rs`).
@@ -32,7 +32,8 @@ impl Replica {
             && self.take_run(turn, shard, run, last)
     }
 
-    /// Logs a run of entries, and applies those that are committed. Returns `false` if there is a gap before the run.
+    /// Logs a *run* of consecutive entries, and applies those up to the position `committed`. Returns `false` if there is a gap before the
+    /// run.
     pub(crate) fn take_run(
         &mut self,
         turn: &mut Turn<'_>,
@@ -222,7 +223,8 @@ impl Replica {
         {
             turn.note(Note::Merged);
         }
-        // Replacing a retired tombstone is not a conflict, because the writer need not have seen it.
+        // A tombstone is *retired* once the replicas have agreed to remove it. Replacing such a tombstone is not a conflict, because the
+        // writer may already have removed its own copy.
         if let Some(before) = before.as_ref().filter(|it| !it.retired) {
             self.record_conflict_loser(turn, &change.row, &before.state, &change.state);
         }

@@ -1,10 +1,10 @@
 //! The change history: truncated entries that stay in the store for [change streams](crate::changes).
 //!
-//! The history is limited by age and by size. To enforce the limits without reading entries, each keyspace's history is
-//! divided into *segments*. Truncation adds entries to the open segment. That segment is closed when it has used its
-//! fraction of the age or size limit, and each log then records its position in a *mark*. The oldest segment is
-//! discarded as a whole. If the history is too large, the largest keyspace loses a segment, so a bulk load does not
-//! shorten the history of smaller keyspaces.
+//! An entry is *truncated* when replication no longer needs it. The history is limited by age and by size. To enforce the limits without
+//! reading entries, each keyspace's history is divided into *segments*. Truncation adds entries to the open segment. That segment is closed
+//! when it has used its fraction of the age or size limit, and each log then records its position in a *mark*. The oldest segment is
+//! discarded as a whole. If the history is too large, the largest keyspace loses a segment, so a bulk load does not shorten the history of
+//! smaller keyspaces.
 //!
 //! For example, with a limit of 16 hours and 16 segments, a segment is closed every hour. Suppose that a log has the
 //! marks (09:00, entry 120) and (10:00, entry 300). At 01:00 on the next day, the first segment expires. The log's
@@ -217,7 +217,8 @@ impl Replica {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
-            // Allow no deletion while older entries may still be copied from another replica, because the store would discard them.
+            // Allow no deletion while this node may still copy older entries from another replica (`history/backfill.rs`), because the
+            // store would discard the copied entries too.
             if self.may_extend_history(shard) {
                 return;
             }
@@ -258,7 +259,8 @@ impl Replica {
         self.emit_dispensable(turn, shard, origin, before);
     }
 
-    /// Starts a log's history at `begin`, because a shard transfer delivered the earlier writes as rows instead of entries.
+    /// Starts a log's history at `begin`, because this node received the earlier writes as a copy of the shard's rows, and has no entries
+    /// for them.
     pub(crate) fn begin_history(
         &mut self,
         turn: &mut Turn<'_>,

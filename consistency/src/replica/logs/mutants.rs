@@ -1,4 +1,6 @@
 //! The wrong implementations of replication logs that [mutants](crate::mutants) use.
+//!
+//! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
 use std::borrow::Cow;
 
@@ -10,7 +12,7 @@ use crate::value::State;
 use crate::replica::Replica;
 
 impl Replica {
-    /// Lets a mutant give another region's register write the time of its arrival.
+    /// If the matching mutant is active, replaces the timestamp of a register write from another region with the time of its arrival.
     pub(super) fn mutate_change<'a>(
         &self,
         region: RegionId,

@@ -62,8 +62,8 @@ impl Replica {
 
     /// Creates an origin that no log has used yet.
     pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
-        // Use the node's incarnation only if peers have confirmed the store. An unconfirmed store without origins may
-        // be an old copy of a store that later used that incarnation.
+        // The first origin normally takes the node's own incarnation number, but only once peers have confirmed that the store has lost no
+        // data. An unconfirmed store without origins may be an old copy of a store that later used that number.
         let first = self.logs.origins.all.is_empty() && self.votes();
         let incarnation = match first {
             true => self.me.incarnation,
@@ -99,8 +99,8 @@ impl Replica {
         self.logs.origins.all = told.into_iter().filter(|it| !known.contains(it)).collect();
         self.logs.origins.all.extend(known);
         if self.may_configure() {
-            // Set the count only if all nodes can read stored format 2. Format 1 cannot decode it, and records the ends of the logs in a
-            // roster (`membership/format1.rs`) instead.
+            // Set `lost` only if all nodes can read stored format 2. Format 1 cannot decode this field, and records the ends of the logs in
+            // its list of a region's writers (`membership/format1.rs`) instead.
             self.logs.origins.lost = self.logs.origins.all.len();
         }
         self.store_origins(turn);

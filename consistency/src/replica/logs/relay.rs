@@ -1,9 +1,9 @@
 //! Sends log entries and proposed values to another region once, instead of once per replica.
 //!
-//! Links between regions are slow and billed by the byte, and links within a region are not. The sender therefore picks
-//! one replica in the region, the *relay*, and sends it the message with a list of the other receivers. The relay
-//! immediately forwards the message under the original sender's name, and each receiver replies to the original sender.
-//! The forwarded message claims nothing about the relay's own store.
+//! Links between regions are slow and billed by the byte, and links within a region are not. The sender therefore picks one replica in the
+//! region, the *relay*, and sends it the message with a list of the other receivers. The relay immediately forwards the message under the
+//! original sender's name, and each receiver replies to the original sender. Forwarding does not imply that the relay has stored the
+//! contents of the message.
 //!
 //! A relay keeps no state, so its failure is equivalent to a lost message. Small requests and retransmissions go
 //! directly to every receiver. So does an entry whose client is waiting for other regions to store it.
@@ -72,8 +72,8 @@ impl Replica {
         inclined.find_map(|node| receivers.iter().position(|it| it.node == *node))
     }
 
-    /// Avoids relays for a while after a relayed value was not accepted in time, because the relay may be cut off from the
-    /// other replicas in its region.
+    /// Avoids relays for a while after a proposed value that was sent through a relay was not accepted in time, because the relay may be
+    /// cut off from the other replicas in its region.
     pub(crate) fn avoid_relays(&mut self, turn: &Turn<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
         self.logs.relays_avoided_until = turn.now.monotonic + shunned;

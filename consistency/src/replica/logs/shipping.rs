@@ -1,4 +1,4 @@
-//! Pushes the node's committed entries to other regions, and notifies its own region of the commit.
+//! *Ships* the node's committed log entries, that is, pushes them to other regions. Also notifies the node's own region of the commit.
 //!
 //! No timer repeats a push: a receiver that misses one pulls the entries (`anti_entropy.rs`). Unless a client is waiting
 //! for other regions, each region receives one copy (`relay.rs`).
@@ -25,7 +25,8 @@ use crate::replica::own_entries::OwnEntry;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Ships a committed entry again when a retry starts to wait for other regions. The first push did not request acknowledgements.
+    /// Ships a committed entry again when a client retries the write and waits for other regions to store it. The first push may not have
+    /// requested acknowledgements.
     pub(crate) fn ship_again(&mut self, turn: &mut Turn<'_>, shard: ShardId, dot: Dot) {
         let Dot { origin, seq } = dot;
         let awaited = self.shards.get(&shard).is_some_and(|held| {
@@ -116,8 +117,8 @@ impl Replica {
         }
     }
 
-    /// Numbers the next push to a node. Unless the push is `whole`, skips a number to mark the omitted entries. Returns
-    /// `None` if the node is not connected.
+    /// Numbers the next push to a node. If `whole` is false, some entries did not fit into the push, and a number is skipped so that the
+    /// receiver notices. Returns `None` if the node is not connected.
     fn next_push(&mut self, node: NodeId, complete: Hlc, whole: bool) -> Option<Receiver> {
         let peer = self.peers.get_mut(&node)?;
         // Number only the pushes to other regions. A peer in this region may also receive uncommitted entries of other shards, which are

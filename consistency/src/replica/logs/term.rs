@@ -43,12 +43,12 @@ impl Replica {
         })
     }
 
-    /// The replicas that commit this region's entries, or `None` if this node commits them alone.
+    /// The replicas of which a majority must store this region's entries to commit them, or `None` if this node commits them alone.
     pub(crate) fn committers(&self, shard: ShardId) -> Option<&Committers> {
         self.shards.get(&shard)?.placement.committers(self.me.node)
     }
 
-    /// The other replicas that commit this region's entries.
+    /// The other replicas in this region that count toward committing an entry.
     pub(crate) fn neighbours(&self, shard: ShardId) -> Vec<NodeId> {
         let all = self
             .committers(shard)
@@ -70,7 +70,7 @@ impl Replica {
         held.map(|it| it.seals.of(writer)).unwrap_or_default()
     }
 
-    /// The last position of a log that this node has stored.
+    /// The position up to which this node has stored a log.
     pub(crate) fn held_to(&self, shard: ShardId, origin: Origin) -> Seq {
         self.shards.get(&shard).map_or(0, |it| it.logged(origin))
     }
@@ -157,8 +157,8 @@ impl Replica {
         self.membership.recheck_seals_of(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
             // Whether this node vouches for the writer may have changed, so the next heartbeat must list the shard. If it no longer
-            // vouches, skip a number in the sequence of pushes. Peers would otherwise take later pushes as proof that the last heartbeat's
-            // claim about the writer still holds.
+            // vouches, skip a number in the numbered pushes to each peer. Peers would otherwise take an unbroken series of pushes as proof
+            // that the last heartbeat's claim about the writer still holds.
             self.note_assigned(shard);
             if seal.chosen_in.is_none() {
                 self.peers.values_mut().for_each(|it| it.skip_push());
@@ -333,7 +333,7 @@ impl Replica {
         }
     }
 
-    /// Sends the acknowledgements that were withheld until peers confirmed this node's store.
+    /// Sends the acknowledgements that were withheld until peers confirmed that this node's store has lost no data.
     pub(crate) fn acknowledge_region(&mut self, turn: &mut Turn<'_>) {
         let mut logs = Vec::new();
         for (shard, held) in &self.shards {

@@ -39,11 +39,12 @@ pub struct Retention {
     pub bytes: u64,
     /// How long entries are kept for lagging replicas.
     pub age: Duration,
-    /// The approximate size of a page of rows in bytes. A page can grow to twice this size to keep a partition key's rows together.
+    /// The approximate size in bytes of a page of rows that is copied to another replica. A page can grow to twice this size to keep a
+    /// partition key's rows together.
     pub page_bytes: usize,
     /// The minimum time for which a tombstone is kept.
     pub deleted: Duration,
-    /// The approximate maximum number of logs that one heartbeat lists.
+    /// The approximate maximum number of logs whose positions one heartbeat lists.
     pub heartbeat_logs: usize,
     /// How long truncated entries are kept for change streams. Zero disables change streams.
     pub history: Duration,
@@ -187,7 +188,8 @@ impl Replica {
     fn elsewhere(&self, held: &Shard, origin: Origin) -> ReplicatedPositions {
         // These positions exclude lost data: a replica's acknowledgements are discarded when this node learns that it has lost its disk.
         let holds = |node| held.acknowledged.get(&(origin, node)).copied().unwrap_or(0);
-        // An evicted or force-removed node needs no entries. If it returns, it copies the rows.
+        // Keep no entries for a node that an operator has excluded, by evicting its region or by force-removing it. If it returns, it
+        // copies the rows.
         let lacks = |node: &NodeId| *node != self.me.node && !self.is_outdated(*node);
         let others = || held.holders().nodes().filter(lacks);
         // Without other replicas, every entry counts as replicated.

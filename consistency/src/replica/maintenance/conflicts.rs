@@ -27,7 +27,8 @@ use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Turn;
 
-/// The maximum bytes of conflicts that one step checks to find those whose keyspace has left the region. The limit keeps the step short.
+/// The maximum bytes of conflicts that one maintenance round checks to find those whose keyspace has left the region. The limit keeps
+/// client requests from waiting long.
 const SWEPT_BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// The in-memory state of the conflict log.
@@ -121,7 +122,7 @@ impl ConflictLog {
         }
     }
 
-    /// Records a conflict between two writes.
+    /// Records a conflict between two writes, and drops the recorded conflicts that those writes make obsolete.
     fn keep(&mut self, turn: &mut Turn<'_>, conflict: &Conflict, writes: [&State; 2]) {
         let row = &conflict.row;
         let Some((node, hlc)) = conflict.loser.stamp().and_then(written) else {
@@ -214,9 +215,9 @@ impl ConflictLog {
         turn.store(Family::Ledger, layout::CONFLICT_LOG.into(), &self.extent);
     }
 
-    /// Deletes a conflict, and the row's index entry if that still points to this conflict.
+    /// Deletes a conflict, and the entry that indexes it by row and losing node, if that entry still points to this conflict.
     fn drop_conflict(&mut self, turn: &mut Turn<'_>, number: u64) {
-        // The size of a damaged conflict stays counted until the conflict log is empty.
+        // The size of a damaged conflict cannot be read, so it stays in `extent.bytes` until the conflict log is empty.
         if let Some((conflict, bytes)) = read(turn, number) {
             self.extent.bytes = self.extent.bytes.saturating_sub(bytes);
             if let Some((node, _)) = conflict.loser.stamp().and_then(written) {
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn sweep_of_large_conflicts_continues_in_the_next_step() {
+    fn dropping_the_conflicts_of_a_keyspace_pauses_at_the_byte_limit_and_resumes() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
         let mut turn = Turn::new(at(1000), &EmptyStore);
         for key in 0..3 {

@@ -32,7 +32,8 @@ pub(crate) struct TombstoneSearch {
     pub(crate) seen: Option<(ShardId, Bytes)>,
     /// The shard and key at which the search that found the last batch of tombstones started, and how often that batch has been retried.
     batch: (Option<(ShardId, Bytes)>, u8),
-    /// Whether this node has since resent or proposed a deletion for a row of the last batch, which makes a retry worthwhile.
+    /// Whether a retry of the last batch is worthwhile. A tombstone is collected only if all Paxos acceptors have accepted the same
+    /// deletion. This flag is set when this node resends or proposes the deletion for a row on which they differed.
     pub(crate) votes_fixed: bool,
 }
 
@@ -45,7 +46,7 @@ type DeletedInShard = (ShardId, DeletedRows);
 type DeletedRowsPage = (DeletedRows, Option<Bytes>);
 
 impl Maintenance {
-    /// Moves a shard's earliest deletion time from `before` to the earlier time `since`.
+    /// Records `since` as a shard's earliest deletion time, replacing the previously recorded time `before`.
     pub(crate) fn note_deleted(&mut self, shard: ShardId, before: Option<Hlc>, since: Hlc) {
         let deleted = &mut self.collection.search.deleted;
         if let Some(before) = before {
@@ -151,7 +152,7 @@ impl Replica {
     ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
         if !self.may_collect(turn.now, shard) {
-            // A replica has become unavailable. Register the shard again, so that a later search covers the rest of it.
+            // A replica has become unavailable. Add the shard to `deleted` again, so that a later search covers the rest of it.
             self.note_deleted(shard, Hlc::ZERO);
             return Ok((rows, None));
         }
@@ -173,7 +174,7 @@ impl Replica {
             }
             rows.len() < self.batches.collected_rows
         });
-        // A damaged row ends the scan, and more tombstones may follow it, so register the shard again even if none was found.
+        // A damaged row ends the scan, and more tombstones may follow it, so add the shard to `deleted` again even if none was found.
         let first = first.or(looked.is_err().then_some(Hlc::ZERO));
         if let Some(first) = first {
             self.note_deleted(shard, first);

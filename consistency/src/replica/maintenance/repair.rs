@@ -13,6 +13,8 @@
 //! A row may differ only because it is being written. Exchanging it is harmless, because rows are merged instead of
 //! overwritten. Building a sketch reads every row, so it also finds damaged records.
 //!
+//! A *sweep* is a queue of comparisons. A scan of the rows runs in short *steps*, with pauses between them.
+//!
 //! | File | Contents |
 //! | --- | --- |
 //! | `pass.rs` | The incremental scan of the rows |
@@ -113,7 +115,7 @@ struct ComparisonTimeout {
     begun: Duration,
     /// `None` while this replica is scanning its own rows.
     until: Option<Duration>,
-    /// The additional time allowed for the peer to scan its rows.
+    /// The additional time allowed for the peer to scan its rows, estimated from the time that the comparison has taken so far.
     reading: Duration,
 }
 
@@ -235,7 +237,8 @@ impl Replica {
             tries: 0,
             at: now + Duration::from_millis(REPAIR_AGAIN_MS),
         };
-        // Queue one comparison for all old rows of the shard. Put it first, because comparing the other shards may take hours.
+        // Queue only one comparison for the shard, however many of its rows were skipped. Put it first, because comparing the other shards
+        // may take hours.
         let same =
             |it: &PendingComparison| (it.with, &it.shards, it.mend) == (with, &again.shards, true);
         sweep.left.retain(|it| !same(it));
@@ -372,7 +375,7 @@ impl Replica {
         }
     }
 
-    /// Picks a short comparison number at random, so that a delayed message of an earlier comparison is unlikely to match it. In each pair
+    /// Picks a 14-bit comparison number at random, so that a delayed message of an earlier comparison is unlikely to match it. In each pair
     /// of nodes, one uses even numbers and the other odd numbers.
     fn free_number(&mut self, with: NodeId) -> u64 {
         let odd = u64::from(self.me.node > with);
@@ -831,8 +834,8 @@ impl Replica {
             }
             return self.align_watermarks(turn, shard);
         }
-        // A disk fault may have affected the sender's row, so the rows are normally merged. The sender's row replaces
-        // the local row only if it is newer, and if the sender may have garbage-collected the local row.
+        // The two rows are normally merged, because a disk fault may have affected either one. The sender's row replaces the local row only
+        // if it is newer, and if the sender may have garbage-collected the local row's contents.
         let behind = watermarks.retired < retired;
         let outdated = self.record(turn, &row).is_ok_and(|mine| {
             mine.is_some_and(|mine| {

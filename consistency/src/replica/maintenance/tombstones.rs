@@ -5,8 +5,8 @@
 //! *collection* of the tombstones that it has found. Each of the three phases needs an answer from every replica of the
 //! shard, so an unreachable replica blocks collection.
 //!
-//! 1. *Agree*: each replica confirms that it has exactly this tombstone, so its later writes to the row will be ordered
-//!    after the delete. It also reports how far it knows each log.
+//! 1. *Agree*: each replica confirms that it has exactly this tombstone, so its later writes to the row will be ordered after the delete.
+//!    It also reports the last position that it knows of each log.
 //! 2. *Retire*: once a replica has applied the logs up to the reported positions, no older write can reach it. It drops
 //!    the row's acceptor state (its *slot*), and raises a [`Watermark`] that rejects all older ballots. It marks the
 //!    row as retired. Local writes are still ordered after the tombstone, but any incoming write wins over it, because
@@ -166,8 +166,8 @@ impl Replica {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
-        // A read-only replica has no votes to compare. It collects only the rows that it has already retired, because
-        // the voters may have removed those rows and would not collect them again.
+        // A read-only replica is not a Paxos acceptor (a *voter*), so it has no slots to compare. It collects only the rows that it has
+        // already retired, because the voters may have removed those rows and would not collect them again.
         let serves = self.serves(shard);
         for (row, record) in rows.into_iter().filter(|(_, it)| serves || it.retired) {
             let Ok(slot) = self.load_slot(turn, &row) else {
@@ -266,8 +266,8 @@ impl Replica {
         .collect()
     }
 
-    /// Proposes rows that were deleted at the `eventual` level. The strong register must absorb such a deletion before the tombstone can be
-    /// collected.
+    /// Runs a Paxos round for rows that were deleted at the `eventual` level. The accepted value in a row's slot must include such a
+    /// deletion before the tombstone can be collected.
     fn absorb_deletions(&mut self, turn: &mut Turn<'_>, rows: Vec<Row>) {
         for row in rows.into_iter().take(self.batches.absorbed_rows) {
             let retired = |record: Record| record.retired;
@@ -472,11 +472,11 @@ impl Replica {
         self.send(turn, from, Message::Collected(answer));
     }
 
-    /// Whether a collection began too long ago to drop votes or retire rows here. A peer may have copied the votes or
-    /// rows since, and would keep them permanently.
+    /// Whether a collection began too long ago to drop slots or retire rows here. A peer may have copied the slots or rows since, and would
+    /// keep them permanently.
     ///
-    /// - The shard's epoch changes when a replica recovers lost votes. If the epoch is newer than the collection, a peer that lost its data
-    ///   may have recovered the votes. The leader would still count the response that the peer gave before the loss.
+    /// - The shard's *epoch* is a clock value that changes when a replica recovers lost slots. If the epoch is newer than the collection, a
+    ///   peer that lost its data may have copied the slots. The leader would still count the response that the peer gave before the loss.
     /// - If the `retired` watermark has reached the collection's start time, a peer may have copied the rows with that
     ///   watermark. The peer takes it as proof that no collection up to that time will change the rows.
     fn is_overtaken(&self, ask: &Collect) -> bool {
@@ -486,7 +486,8 @@ impl Replica {
                 && !self.rules.broken(Mutant::RetiredOutOfOrder))
     }
 
-    /// Whether the collection excludes exactly the replicas that this replica considers evicted or force-removed.
+    /// Whether the collection excludes exactly the replicas that this replica knows an operator has excluded, by evicting their region or
+    /// by force-removing them.
     fn excludes_same_replicas(&self, ask: &Collect) -> bool {
         ask.without == self.outdated_in(ask.shard) || self.rules.broken(Mutant::EvictedAlone)
     }
@@ -559,8 +560,8 @@ impl Replica {
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(ask)) {
             Finding::Other
         } else if gone || is_read_only {
-            // The row is already retired, or this replica is read-only. In both cases, a later promise cannot have
-            // given the old value to a proposer.
+            // The row is already retired, or this replica is read-only. In both cases, this replica cannot have reported the deleted value
+            // to a proposer since the agree phase.
             Finding::Same
         } else if late || young {
             Finding::Other
@@ -577,8 +578,8 @@ impl Replica {
         Ok((finding, slot.promised))
     }
 
-    /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may
-    /// hold values from before the deletion. If they remained, a node that recovers lost votes would find only those old values.
+    /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may hold values
+    /// from before the deletion. If they remained, a node that recovers its slots after a data loss would find only those old values.
     fn drop_former_votes(&mut self, turn: &mut Turn<'_>, ask: &Collect) {
         let Some(mut watermarks) = self.shards.get(&ask.shard).map(|held| held.watermarks) else {
             return;

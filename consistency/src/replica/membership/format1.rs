@@ -1,7 +1,8 @@
-//! The membership protocols of stored format 1, which has no configuration and no seals.
+//! The membership protocols of stored format 1. That format has no *configuration*, the versioned cluster metadata that all nodes agree on.
+//! It also has no *seals*, by which a region decides where one writer's logs end.
 //!
-//! A cluster uses these protocols during an upgrade, or while `format_max` holds it at format 1. Support ends with the
-//! first release after 2027-12-31. The same applies to `roster.rs`, `message/format1.rs` and the node's
+//! A cluster uses these protocols during an upgrade, or while the setting `format_max` holds it at format 1. Support for them ends with the
+//! first release after 2027-12-31, as does support for the code in `roster.rs`, `message/format1.rs` and the node's
 //! `service/topology/format1.rs`.
 //!
 //! In place of seals, the replicas of a region keep a *roster*: the list of the replicas that may write, with the ends
@@ -14,7 +15,7 @@
 //! 1. `format1/rosters.rs`: storing, distributing and applying rosters.
 //! 2. `format1/decrees.rs`: deciding the next roster.
 //! 3. `format1/handover.rs`: shard transfer after a data loss, in the messages of format 1.
-//! 4. `format1/evictions.rs`: evictions that spread through heartbeats instead of the configuration.
+//! 4. `format1/evictions.rs`: evictions of regions that are down, which spread through heartbeats instead of the configuration.
 
 mod decrees;
 pub(super) mod evictions;

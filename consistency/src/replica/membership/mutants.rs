@@ -1,4 +1,6 @@
 //! The wrong implementations of membership that [mutants](crate::mutants) use.
+//!
+//! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +18,8 @@ use crate::replica::membership::reconfigure::moving::placed_at;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Returns the placements of this node's shards as the active mutant computes them. The mutant may ignore zones, or change which
-    /// replicas vote or commit log entries.
+    /// Returns the replicas of this node's shards, and their roles, as the active mutant computes them. The mutant may ignore zones, or
+    /// change which replicas vote or commit log entries.
     pub(super) fn mutate_placements(
         &self,
         mut placed: BTreeMap<ShardId, Arc<Placement>>,
@@ -45,8 +47,8 @@ impl Replica {
             .then(|| placement.with_one_quorum(only_old))
     }
 
-    /// Whether the active mutant skips this vote when it copies another replica's votes. The correct code needs even a vote whose value the
-    /// local row already has, because only votes contain request IDs.
+    /// Whether the active mutant skips this *vote*, a value that a Paxos acceptor has accepted, when it copies another replica's votes. The
+    /// correct code needs even a vote whose value the local row already has, because only votes contain request IDs.
     pub(super) fn mutant_skips_vote(
         &self,
         turn: &Turn<'_>,
@@ -71,7 +73,8 @@ impl Replica {
         }
     }
 
-    /// All evicted peers. The correct code includes a peer only after its entries have reached every replica.
+    /// All peers in evicted regions. A mutant lets `stable` change streams continue without all of them. The correct code continues without
+    /// a peer only after that peer's entries have reached every replica.
     pub(super) fn all_evicted_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.peers.keys().copied();
         peers.filter(|it| self.is_evicted(*it)).collect()

@@ -1,6 +1,7 @@
 //! Reconfiguration: deciding the next configuration version, distributing it, and moving shards to their new replicas.
 //!
-//! [`crate::configuration`] defines the data and computes each replica's role. This module runs the protocol.
+//! The *configuration* is the versioned cluster metadata, including the topology. [`crate::configuration`] defines the data and computes
+//! each replica's role. This module runs the protocol.
 //!
 //! # The configuration chain
 //!

@@ -1,8 +1,8 @@
 //! Seals: the replicas of a region agree on where one writer's logs end.
 //!
-//! Each node appends its writes to its own log for the shard. If the region has several replicas, an entry is
-//! *committed* once a majority of them has stored it. When a writer stops responding, the other nodes do not know what
-//! it wrote last. The region's closed timestamp then stops, and sessions wait in every region.
+//! Each node appends its writes to its own log for the shard. If the region has several replicas, an entry is *committed* once a majority
+//! of them has stored it. When a writer stops responding, the other nodes do not know what it wrote last. The region's *closed timestamp*,
+//! the time up to which a replica has all of the region's writes, then stops advancing, and sessions wait in every region.
 //!
 //! A *neighbour*, meaning another replica in the same region, resolves this by *sealing* the writer's logs. A seal is
 //! Paxos whose value is the last position of each log. It involves no other region, and it does not remove the writer
@@ -217,7 +217,8 @@ impl Replica {
                 || (writer == self.me.node && !self.is_lost()))
     }
 
-    /// Whether a writer's logs still need a seal under both replica sets of the `joint` stage, so that the new set can continue alone.
+    /// Whether a writer's logs still need a seal under both replica sets of the `joint` stage, so that the new set can continue without the
+    /// old one.
     fn lacks_joint_seal(&self, shard: ShardId, writer: NodeId) -> bool {
         self.committers(shard).is_some_and(Committers::is_joint)
             && self.seal_of(shard, writer).chosen_in != Some(self.moves().since)
@@ -238,8 +239,8 @@ impl Replica {
     fn seal_writer_if_due(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
         let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
         let (is_own, is_gone) = (writer == self.me.node, self.is_gone(now, writer));
-        // Do not seal while the startup check is still waiting for peers. A new term would then put this node's uncommitted entries into a
-        // new log.
+        // After a restart, do not seal while this node is still waiting for peers to confirm that its store has lost no data. A new term
+        // would then put this node's uncommitted entries into a new log.
         let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
             && now < self.membership.held_back.until
             && !self.rules.broken(Mutant::LetInInDoubt);
@@ -319,7 +320,7 @@ impl Replica {
 impl Replica {
     /// Whether the current stage cannot end until some logs of a shard are sealed. There are three reasons:
     ///
-    /// - The shard still uses the rosters of stored format 1 (`roster.rs`), and the next stage needs seals.
+    /// - The shard still uses *rosters*, the predecessor of seals in stored format 1 (`roster.rs`), and the next stage needs seals.
     /// - In the `moved` stage, the new replica set must know all logs without the old set.
     /// - A force-removed writer's logs must end now, because no node waits for that writer after the move.
     pub(crate) fn stage_needs_seal(&self, shard: ShardId) -> bool {
@@ -380,8 +381,8 @@ impl Replica {
     /// ballot. Until the store accepts a later ballot it is *blank*: its reports about a writer's logs prove nothing.
     pub(super) fn forget_seals(&mut self, turn: &mut Turn<'_>) -> Ballot {
         self.membership.reset_sealer();
-        // Skip this for a store that replaced an intact store after an eviction. All replicas of an evicted region get new stores, so their
-        // promises to each other are irrelevant.
+        // Skip this for a store that replaced an intact store after an operator evicted the region. All replicas of an evicted region get
+        // new stores, so their promises to each other are irrelevant.
         if self.membership.evicted.remembers || self.rules.broken(Mutant::ForgetsPromises) {
             return Ballot::ZERO;
         }

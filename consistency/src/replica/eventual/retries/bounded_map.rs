@@ -1,8 +1,8 @@
 //! A hash table of bounded size that evicts the key that was inserted longest ago.
 //!
-//! Clients choose the keys, and the core has no secret with which to seed a hash function. The table therefore does not rely
-//! on the quality of the hashes. A key has one bucket of fixed size, and goes to an ordered map if that bucket is full. An
-//! operation usually reads one bucket, and takes logarithmic time even if all keys collide.
+//! Clients choose the keys, and this deterministic crate has no secret with which to seed a hash function. The table therefore does not
+//! rely on the quality of the hashes. A key has one bucket of fixed size, and goes to an ordered map if that bucket is full. An operation
+//! usually reads one bucket, and takes logarithmic time even if all keys collide.
 //!
 //! Hashes never affect a result or an order, so the table is deterministic.
 

@@ -1,4 +1,5 @@
-//! Extends a shard's change history into the past with entries from another replica.
+//! Extends a shard's *change history*, the old log entries that change streams read, into the past with entries from another replica. This
+//! is needed when a shard moves to this node.
 //!
 //! The entries are stored but not applied, because the copied rows already contain their effects. They arrive newest first, and each
 //! run moves the stored start of the history back in the same batch. The history therefore never has a hole, and the copy needs no
@@ -36,8 +37,9 @@ const PAGE_BYTES_MIN: usize = 4096;
 impl Replica {
     /// Reads about one page of the requested entries. Returns no runs if this node has none of them.
     ///
-    /// A missing or damaged entry ends the history that this node can send, and the requester gets the rest from another replica. The
-    /// node reports the damage but keeps its vote. No vote depends on the change history, and the node may be the shard's only replica.
+    /// A missing or damaged entry ends the history that this node can send, and the requester gets the rest from another replica. The node
+    /// reports the damage but, unlike after other damage, continues to vote as a Paxos acceptor. No vote depends on the change history, and
+    /// the node may be the shard's only replica.
     pub(crate) fn read_history(
         &mut self,
         turn: &mut Turn<'_>,
@@ -68,7 +70,7 @@ impl Replica {
         runs
     }
 
-    /// Requests the records that [`Replica::read_history`] reads.
+    /// Prefetches the records that [`Replica::read_history`] reads.
     pub(crate) fn prefetch_history(
         &self,
         shard: ShardId,

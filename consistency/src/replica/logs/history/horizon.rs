@@ -1,7 +1,8 @@
 //! The horizon: the time before which a store that began empty has no change history.
 //!
-//! A store that is refilled from other replicas learns where the history of each log begins. If no other replica has the data, the
-//! logs disappear without a trace, and an old cursor would appear to have missed nothing. This happens in two ways:
+//! A store that is refilled from other replicas learns where the history of each log begins. If no other replica has the data, the logs
+//! disappear without a trace, and a change stream that resumes from an old cursor would appear to have missed nothing. Cursors from before
+//! the horizon are therefore rejected. Logs can disappear in two ways:
 //!
 //! - All nodes start again on empty disks, with the same cluster ID. The *cluster horizon* is the earliest startup of any node that
 //!   this store knows of, so every cursor that the current cluster has issued is newer.
@@ -25,7 +26,7 @@ use crate::replica::stored::read_meta;
 /// An upper bound for the random amount that [`next_start`](crate::replica::next_start) adds to the time, in milliseconds.
 const START_NUMBER_AHEAD_MS: u64 = 20;
 
-/// The stored horizons. [`Hlc::ZERO`] rejects no cursor.
+/// The cluster horizon and the shard horizons, as they are stored. A horizon of [`Hlc::ZERO`] rejects no cursor.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Horizon {
     cluster: Hlc,

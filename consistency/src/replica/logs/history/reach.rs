@@ -1,7 +1,7 @@
-//! How far back the change history is complete.
+//! Computes how far back the *change history*, the old log entries that change streams read, is complete.
 //!
-//! The result comes from the same stored state that decides whether a cursor is too old, so it is also correct after a restart or a
-//! shard transfer.
+//! The result comes from the same stored state that decides whether a stream's cursor is too old, so it is also correct after a restart, or
+//! after a shard was copied to this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -92,7 +92,7 @@ impl Replica {
         }
     }
 
-    /// Handles a request from a peer whose records of these rows are damaged.
+    /// Sends this node's copies of these rows to a peer whose own records of them are damaged.
     pub(super) fn on_fetch(&mut self, turn: &mut Turn<'_>, from: NodeId, rows: Vec<Row>) {
         let Some(shard) = rows.first().map(Row::shard) else {
             return;
@@ -175,8 +175,8 @@ impl Replica {
         their_retired: Hlc,
     ) -> Option<Option<Record>> {
         let (shard, held) = (row.shard(), self.shards.get(&row.shard())?);
-        // The peer's row must be at least as new as a shard transfer in progress. The local logs lack the writes that
-        // the transfer has delivered, and the transfer will not send this row again.
+        // If this node is copying the shard's rows from another replica, the peer's row must be at least as new as that copy. The local
+        // logs lack the writes that the copy has delivered, and the copy will not deliver this row again.
         let mut copied = held.copy.iter().flat_map(|it| &it.ends);
         if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq))
             && !self.rules.broken(Mutant::HealedBehindCopy)

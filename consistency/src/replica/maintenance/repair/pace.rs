@@ -4,9 +4,8 @@
 //! peers takes [`SWEEP_TARGET`]. The pause is at most [`SLOWEST`], so a small data set is compared much sooner. It is
 //! at least [`FASTEST`], so a very large data set takes longer instead of using more disk bandwidth.
 //!
-//! The core does not know the size of a shard. It counts the steps that it spends in each shard, and assumes that all
-//! shards of a keyspace are as large as the largest so far. After a restart, the pace therefore rises while the first
-//! large shard is read.
+//! The replica does not know the size of a shard. It counts the steps that it spends in each shard, and assumes that all shards of a
+//! keyspace are as large as the largest so far. After a restart, the pace therefore rises while the first large shard is read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +54,7 @@ impl Pace {
         *most = steps.max(*most);
     }
 
-    /// Computes the pause again. `shared` has the sorted shards that this node shares with each peer.
+    /// Recomputes the pause. For each peer, `shared` yields the sorted list of the shards that both nodes store.
     pub(super) fn adapt<'a>(&mut self, shared: impl Iterator<Item = &'a [ShardId]>) {
         let mut total: u64 = 0;
         for shards in shared {

@@ -1,4 +1,7 @@
 //! Scans the rows of a repair comparison's shards in small batches, so that other work does not wait for long. One such scan is a *pass*.
+//!
+//! A *comparison* finds the rows that differ between two replicas, and one of the two *leads* it (`repair.rs`). Each replica first builds a
+//! *sketch*, a compact summary of its rows. A *step* of a pass reads one batch.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -27,11 +30,11 @@ pub(super) struct ComparisonId {
     pub(super) secret: Secret,
 }
 
-/// A row in a repair message: its key, the time up to which the sender had retired the shard's tombstones when it read the
-/// row, and the stored record.
+/// A row in a repair message: its key, the time up to which the sender had garbage-collected (*retired*) the shard's tombstones when it
+/// read the row, and the stored record.
 pub(super) type SentRow = (Row, (Hlc, Bytes));
 
-/// The hash by which a row is requested.
+/// The short hash that identifies a differing row in a request to the peer.
 pub(super) fn hash_of(item: Item) -> u32 {
     (item.row() >> 16) as u32
 }

@@ -78,7 +78,8 @@ impl Replica {
         }
     }
 
-    /// The replica sets that contain this node and at least one other.
+    /// The replica sets that contain this node and at least one other. A *replica set* is the nodes in one region that hold the same
+    /// shards.
     fn own_sets(&self) -> Vec<ReplicaSet> {
         let mine = |set: &&ReplicaSet| set.nodes.len() > 1 && set.has(self.me.node);
         self.membership
@@ -119,7 +120,8 @@ impl Replica {
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
         if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
-            // Wait until peers have confirmed the store. Before that, a new term would put the uncommitted entries into a new log.
+            // After a restart, wait until peers have confirmed that the store has lost no data. Before that, a new term would put the
+            // uncommitted entries into a new log.
             let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
                 && now < self.membership.held_back.until
                 && !self.rules.broken(Mutant::LetInInDoubt);
@@ -304,8 +306,8 @@ impl Replica {
         Some(self.membership.rosters.kept.get(&set)?.acceptor.clone())
     }
 
-    /// Starts to end this node's earlier logs, in agreement with the other replicas of this region. The node durably rejects entries of
-    /// those logs until a roster lets it start new ones.
+    /// Makes this node's own acceptor durably reject the entries of its current term. The node then proposes a roster that ends its earlier
+    /// logs and lets it start new ones.
     pub(crate) fn fence_own_logs(&mut self, turn: &mut Turn<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
@@ -353,7 +355,7 @@ impl Replica {
         self.send(turn, to, Message::Roster(refused));
     }
 
-    /// The local positions of the logs of these replicas, except logs that have ended.
+    /// The position up to which this node has stored each log of the writers in `of`. Omits the logs that have ended.
     pub(crate) fn open_logs(&self, set: &ReplicaSet, of: &[NodeId]) -> Ends {
         let mut held = Ends::new();
         for shard in self.shards_of(set) {
@@ -426,7 +428,7 @@ impl Replica {
                 (proposal, _) => *proposal = None,
             }
         }
-        // Store the peers' store sequences (their counts of writes), so that this node notices if a peer loses the data with its promise.
+        // Store the peers' store sequences (their counts of writes), so that this node notices if a peer later loses its promise.
         self.store_all_seen(turn);
         self.send_roster_accept(turn, set);
     }
@@ -462,8 +464,9 @@ impl Replica {
         }
         let mut opening = known.opening(me, ends);
         if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
-            // Rosters survive an eviction, but entries that only this region had do not. Sessions would wait for those entries forever, so
-            // shorten the log ends to the positions that this node has.
+            // This node replaced its store after an operator evicted its region. The rosters were carried over to the new store, but the
+            // entries that only this region had were not. Sessions would wait for those entries forever, so shorten the log ends to the
+            // positions that this node has.
             opening = opening.shortened(me, |shard, origin| self.held_to(shard, origin));
         }
         Some(opening)
@@ -546,8 +549,8 @@ impl Replica {
         }
         kept.accepted_at = accepted_at;
         self.store_acceptor(turn, &set);
-        // This node's earlier reports of its log positions did not mention this roster. Skip a number in the sequence of pushes, so that
-        // peers see a gap and do not combine those reports with later pushes.
+        // This node's earlier reports of its log positions did not mention this roster. Skip a number in the numbered pushes of log entries
+        // to each peer, so that peers see a gap and do not combine those reports with later pushes.
         for peer in self.peers.values_mut() {
             peer.skip_push();
         }

@@ -1,5 +1,5 @@
-//! Evictions in a cluster without a configuration. Nodes report them in heartbeats until a configuration version
-//! includes them.
+//! Evictions in a cluster that has no *configuration* (the versioned cluster metadata) yet. An operator *evicts* a region that is down, so
+//! that tombstone collection continues without it. Nodes report evictions in heartbeats until a configuration version includes them.
 //!
 //! A node is *evicted* if an operator has evicted its region, and its store dates from before that eviction. An eviction is *undecided*
 //! until a configuration version includes it.
@@ -64,8 +64,8 @@ impl Replica {
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
-        // Skip the reports that have `merged` set, because that flag gives them another meaning: the sender has merged its own late writes,
-        // or all replicas have an evicted node's entries (`rejoin/stores/settled.rs`).
+        // Record the reports that a node's store was created after an eviction. Skip the reports with `merged` set, because they report
+        // other facts (see `Renewed::merged`).
         for it in heartbeat.renewed.iter().filter(|it| !it.merged) {
             self.raise_renewed(turn, it.node, it.at);
         }
@@ -78,8 +78,9 @@ impl Replica {
         let mut ordered = evictions.to_vec();
         ordered.sort_by_key(|it| Some(it.region) != region);
         for eviction in ordered {
-            // Normally only the reports of a voting peer count, because a rolled-back store may report an eviction that has since been
-            // withdrawn in favor of a conflicting one. A node that has lost its data accepts reports from every peer.
+            // Normally a report counts only if its sender is voting, which means that its store is confirmed to be complete. A rolled-back
+            // store may report an eviction that has since been withdrawn in favor of a conflicting one. A node that has lost its data
+            // accepts reports from every peer.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
             if counts && self.may_adopt_eviction(turn, from, eviction, evictions) {

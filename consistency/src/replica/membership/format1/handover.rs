@@ -1,5 +1,5 @@
-//! Translates a [shard transfer](crate::replica::membership::transfer) into the messages of format 1, which uses
-//! transfers only after a data loss.
+//! Translates a [shard transfer](crate::replica::membership::transfer) into the messages of stored format 1. A transfer copies a shard's
+//! rows and then its *votes*, the values that Paxos acceptors have accepted, in pages. Format 1 uses transfers only after a data loss.
 //!
 //! Format 1 has no last page for rows: the rows are complete when an anti-entropy pull has returned all of a peer's
 //! data. [`Readmit`] replaces the request for votes, and [`Handover`] replaces the page of votes.
@@ -91,7 +91,7 @@ fn page_of(told: Handover, round: u64) -> Decoded<Page> {
     Ok(page)
 }
 
-/// The holder's side.
+/// The side of the node that has the data.
 impl Replica {
     pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, ask: Readmit) {
         let fetch = Fetch {
@@ -119,8 +119,8 @@ fn handover_of(page: Page, after: Bytes) -> Handover {
         Some((key, Accepted { ballot, value }.to_record()))
     };
     let mut slots: Vec<_> = page.votes.into_iter().filter_map(slot).collect();
-    // The requester continues after the last slot key that it receives. If the page ends at the key of a promise, which is not sent, add
-    // that key with a zero ballot to mark the position.
+    // The requester continues after the last key in `slots`. An acceptor stores promises and accepted values under separate keys, and only
+    // accepted values are sent. If the page ends at the key of a promise, add that key with a zero ballot to mark the position.
     let is_promise = |next: &Bytes| slots.last().is_none_or(|(key, _)| key != next);
     if let Some(next) = page.next.filter(is_promise) {
         slots.push((next, Ballot::ZERO.to_record()));

@@ -2,12 +2,13 @@
 //! that are closed. A replica's *term* is the period in which it may write, and a replica without a term is *closed*. A
 //! *neighbour* is another replica in the same region.
 //!
-//! The replicas that hold the same shards in one region share one roster. Every holder of those shards, in any region, learns the roster
-//! from heartbeats, stores it durably, and excludes closed replicas from the region's *closed timestamp*, the time up to which it has all
-//! of the region's writes. A region with one replica of a shard has no roster until that replica loses its data.
+//! The replicas that hold the same shards in one region form a *replica set*, and share one roster. Every holder of those shards, in any
+//! region, learns the roster from heartbeats, stores it durably, and excludes closed replicas from the region's *closed timestamp*, the
+//! time up to which it has all of the region's writes. A region with one replica of a shard has no roster until that replica loses its
+//! data.
 //!
-//! Once all nodes can read format 2, each replica set decides a last roster that ends all its logs. Later writes use
-//! seals.
+//! Once all nodes can read format 2, each replica set decides a last roster that ends all its logs. After that, the region ends a writer's
+//! logs with a *seal* instead (`membership/seal.rs`).
 //!
 //! `decrees.rs` decides the rosters. `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the
 //! reasons.
@@ -151,7 +152,7 @@ impl Replica {
         }
     }
 
-    /// The region of a set.
+    /// The region that a replica set's nodes are in.
     pub(crate) fn region_of_set(&self, set: &ReplicaSet) -> Option<RegionId> {
         self.topology.region_of(*set.nodes.first()?)
     }
@@ -243,9 +244,9 @@ impl Replica {
         })
     }
 
-    /// Ends the logs of a readmitted node in a cluster without a configuration. For shards of which the node is its region's only replica,
-    /// a roster ends each log at the last entry that any replica has. The roster also ends the logs in `told`, which peers know of but may
-    /// have no entries from.
+    /// Ends this node's old logs after it has recovered from a data loss, in a cluster without a configuration. For shards of which the
+    /// node is its region's only replica, a roster ends each log at the last entry that any replica has. The roster also ends the logs in
+    /// `told`, which peers know of but may have no entries from.
     pub(crate) fn end_lost_logs(
         &mut self,
         turn: &mut Turn<'_>,
@@ -412,7 +413,7 @@ impl Replica {
         turn.store(Family::Meta, layout::fence_of(set), &stored);
     }
 
-    /// Passes a roster to a shard's state.
+    /// Records a roster in a shard's in-memory state.
     fn record_roster(&mut self, shard: ShardId, roster: &Arc<Roster>) {
         if let Some(held) = self.shards.get_mut(&shard) {
             held.record_roster(shard, roster);
@@ -507,7 +508,8 @@ impl Replica {
         self.publish_again(turn, rest);
     }
 
-    /// Deletes the rosters of regions whose replica sets have changed, including their log ends. Rosters that record lost writes are kept.
+    /// Deletes the rosters, and the log ends that they record, of each region whose replica sets a rebalancing has changed. Rosters that
+    /// record lost writes are kept.
     pub(crate) fn forget_former_sets(&mut self, turn: &mut Turn<'_>) {
         let is_over = |(set, kept): &(&ReplicaSet, &RosterState)| {
             let has_changed = |region| self.moves().generations_of(region)[0] > 0;

@@ -1,9 +1,12 @@
 //! Continues a *move* (a rebalancing, see `reconfigure.rs`) without unresponsive nodes, and lets those nodes catch up
 //! when they return.
 //!
-//! An *absent* node keeps its shards, votes and logs. It can miss the last entries of replicas that left during the
-//! move, and those writers no longer send heartbeats that would reveal the missing entries. The node therefore fetches
-//! each shard from a replica that has completed more stages.
+//! A move runs in *stages*, and each stage normally waits for all nodes. A node that the move continues without is *absent*. It keeps its
+//! shards, Paxos votes and logs. It can miss the last entries of replicas that left during the move, and those writers no longer send
+//! heartbeats that would reveal the missing entries. The node therefore fetches each shard from a replica that has completed more stages.
+//!
+//! A writer's *closed timestamp* is the time up to which a replica has all of that writer's log entries. A node's *store sequence* is a
+//! counter that increases as the node writes. Peers record it, so that they can detect a store that was emptied or rolled back.
 //!
 //! `docs/internals/decisions/0031-a-move-does-without-who-is-absent.md` gives the reasons.
 
@@ -25,7 +28,7 @@ pub(crate) struct UnresponsivePeers {
     nodes: BTreeSet<NodeId>,
     /// When to check whether the move can continue without exactly these nodes.
     until: Duration,
-    /// The move state to propose for the next version, if the move can continue without them.
+    /// The move state to propose for the next configuration version, if the move can continue without them.
     proposed: Option<Moves>,
 }
 
@@ -53,8 +56,8 @@ impl Replica {
         };
     }
 
-    /// The move state of the next version, if the move can continue without these nodes. Absent nodes stay absent if possible. Otherwise,
-    /// two configuration voters that disagree about which nodes are reachable would undo each other's versions forever.
+    /// The move state of the next configuration version, if the move can continue without these nodes. Absent nodes stay absent if
+    /// possible. Otherwise, two proposers that disagree about which nodes are reachable would undo each other's versions forever.
     fn moves_without(&self, silent: &BTreeSet<NodeId>) -> Option<Moves> {
         let mut absent = silent.clone();
         // If the majority of a shard's replicas in one region is unresponsive, treat all of those replicas as absent. The reachable ones
@@ -74,7 +77,7 @@ impl Replica {
             .find_map(|it| moves.without(&self.topology, it, version))
     }
 
-    /// The move state for the next version, if nodes have become absent or have caught up.
+    /// The move state for the next configuration version, if nodes have become absent or have caught up.
     pub(crate) fn absences_due(&self) -> Option<Moves> {
         if self.stage().is_some() {
             return self.membership.silence.proposed.clone();
@@ -145,9 +148,10 @@ impl Replica {
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
                 self.set_closed_timestamp(turn, node, least);
-                // The absent node's closed timestamp also limits how long it vouches for an unresponsive writer (`sessions/vouching.rs`).
-                // Cap the timestamp at the value that this node heard directly, because the timestamps from other replicas cover only the
-                // absent node's own writes. Those timestamps remain in `relayed`.
+                // The absent node may *vouch* for an unresponsive writer, which means that it states that the writer has written nothing
+                // new (`sessions/vouching.rs`). That statement holds up to the absent node's closed timestamp. Cap the timestamp at the
+                // value that this node heard directly, because the timestamps from other replicas cover only the absent node's own writes.
+                // Those timestamps remain in `relayed`.
                 if let Some(peer) = self.peers.get_mut(&node)
                     && vouches
                     && !self.rules.broken(Mutant::AbsentVouchesOn)

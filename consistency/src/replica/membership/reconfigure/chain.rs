@@ -1,5 +1,5 @@
-//! Decides the next configuration version with one instance of Paxos among the *deciders* (configuration voters) of the
-//! current version.
+//! Decides the next configuration version with one instance of Paxos among the *deciders* (configuration voters) of the current version.
+//! The *configuration* is the cluster metadata, including the topology, and its versions form the *chain*.
 //!
 //! A decider can lose its disk, and its votes with it. Each store therefore has a random name, and the configuration
 //! lists the name of each decider's store. A decider whose store is not listed must not vote until it has recovered its
@@ -70,7 +70,7 @@ struct ConfigurationAttempt {
     names_store: bool,
     /// The deciders that have promised, each with the name of its store.
     promised: BTreeMap<NodeId, StoreName>,
-    /// The value with the highest ballot that any decider in `promised` has accepted.
+    /// Of the values that the deciders in `promised` have accepted, the value with the highest ballot.
     newest: Option<(Ballot, Arc<Configuration>)>,
     /// The version in the accept requests, and the deciders that have accepted it.
     asked: Option<(Arc<Configuration>, BTreeSet<NodeId>)>,
@@ -271,7 +271,7 @@ impl Replica {
         now >= *self.membership.deciding.due_since.get_or_insert(now) + patience
     }
 
-    /// Whether every node can read a stored format that has configurations.
+    /// Whether every node can read stored format 2, which introduced configuration versions.
     pub(crate) fn may_configure(&self) -> bool {
         self.membership.configuration.is_some()
             || self.membership.format >= u64::from(FORMAT_CONFIGURED)
@@ -311,8 +311,9 @@ impl Replica {
             .deciding
             .proposal
             .take_if(|it| now >= it.deadline);
-        // Propose to list this node's store if the configuration lacks it. A node that lost its data first waits until it is recovering
-        // votes. Only then is its clock, and therefore its ballot, above any ballot that the lost store may have promised.
+        // Propose to list this node's store if the configuration lacks it. A node that lost its data first waits until the last phase of
+        // its recovery, in which it recovers votes. Only then is its clock, and therefore its ballot, above any ballot that the lost store
+        // may have promised.
         let names_store = self.membership.configuration.is_some()
             && (self.votes() || self.is_recovering_votes())
             && self.deciders().contains(self.me.node)
@@ -355,7 +356,7 @@ impl Replica {
         }
     }
 
-    /// The nodes whose votes this proposer counts.
+    /// The nodes whose votes this proposer counts: the deciders, unless a test breaks this rule on purpose.
     fn asked(&self) -> Voters {
         if self.rules.broken(Mutant::ChainOfNext)
             && let Some(proposal) = &self.membership.deciding.proposal
@@ -564,8 +565,8 @@ impl Replica {
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
             || self.rules.broken(Mutant::AnyDisk);
-        // Do not vote on the first version while a decider is evicted. The proposer may not know of the eviction, and its version may
-        // depend on the evicted region.
+        // Do not vote on the first version while a decider's region is *evicted*, that is, excluded by an operator because it is down. The
+        // proposer may not know of the eviction, and its version may depend on the evicted region.
         let is_evicted =
             |it| self.is_evicted(it) && !self.rules.broken(Mutant::FirstBesideEviction);
         let counts = match self.votes() {

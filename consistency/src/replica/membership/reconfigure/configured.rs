@@ -1,4 +1,4 @@
-//! Applies a chosen configuration version and distributes it to peers.
+//! Applies a chosen version of the *configuration*, the cluster metadata that includes the topology, and distributes it to peers.
 //!
 //! A node that learns a version sends it to all peers before any message that depends on it. The node sends it again
 //! when a link is established, or when a heartbeat shows that the peer is behind. A peer can skip intermediate
@@ -10,7 +10,8 @@
 //! A node that has lost its store may have voted in keyspaces that its topology file does not list. Two rules cover
 //! this case:
 //!
-//! - A voting node accepts new keyspaces only from a peer that has responded to its startup check.
+//! - A voting node accepts new keyspaces only from a peer that has responded to its *startup check*, the query that reveals whether the
+//!   node has lost data.
 //! - A node that lost its data votes again only after the configuration voters (*deciders*) have told it the newest
 //!   version.
 
@@ -34,7 +35,7 @@ use crate::replica::seals::sealer;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 
-/// The mutants that process a heartbeat from an earlier stage of a move instead of ignoring it.
+/// The *mutants* (deliberate bugs for tests) that process a heartbeat from an earlier stage of a move instead of ignoring it.
 const READ_OLD_HEARTBEATS: [Mutant; 4] = [
     Mutant::OldHeartbeatBelieved,
     Mutant::StatedOutlivesMove,
@@ -99,8 +100,8 @@ impl Replica {
             self.send_configuration(turn, from);
         }
         // Ignore a heartbeat from an outdated stage, because it does not cover the shards that this node has gained since. If it is from a
-        // move that was rolled back, it may also report uncommitted entries that were removed since, or vouch for a writer on the basis of
-        // a seal that the rollback deleted (`sessions/vouching.rs`).
+        // move that was rolled back, it may also report uncommitted entries that were removed since, or claim that another writer's logs
+        // have ended, on the basis of a decision that the rollback deleted (`sessions/vouching.rs`).
         let moves = self.moves();
         let under_way = moves.under_way.as_ref();
         if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
@@ -238,7 +239,7 @@ impl Replica {
     }
 
     /// Deletes this node's records about the removed nodes that had these numbers. Otherwise, after a restart, this node would report a
-    /// removed node's store sequence to the new node with that number, which would conclude that it has lost data.
+    /// removed node's count of writes (its *store sequence*) to the new node with that number, which would conclude that it has lost data.
     fn forget_former_holders(&mut self, turn: &mut Turn<'_>, reused: &[NodeId]) {
         if self.rules.broken(Mutant::FormerHolderRemembered) {
             return;

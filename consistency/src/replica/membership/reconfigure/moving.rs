@@ -1,12 +1,15 @@
-//! One node's part in a *move* (rebalancing): its role for each shard, completing a stage, and deleting the shards that
-//! it no longer holds. `reconfigure.rs` explains the stages.
+//! One node's part in a *move* (rebalancing): its role for each shard, completing a stage, and deleting the shards that it no longer holds.
+//! A move has three *stages*: `learning`, `joint` and `moved` (`reconfigure.rs`). A stage is identified by the number of the configuration
+//! version that starts it.
 //!
 //! A node records each completed stage durably and reports it in heartbeats. A configuration voter that has this report
 //! from all nodes proposes the next stage (`chain.rs`).
 //!
-//! This record also reveals data loss. If a stage has ended and the local store has not completed it, then another
-//! store of this node did, so the node has lost data. The exception is a stage that ended while the node was absent
-//! (`absence.rs`).
+//! This record also reveals data loss. If a stage has ended and the local store has not completed it, then another store of this node did,
+//! so the node has lost data. The exception is a stage that ended while the node was *absent*, which means that the move continued without
+//! it (`absence.rs`).
+//!
+//! A *store* is the content of a node's data directory. To *release* a shard is to stop holding it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +50,7 @@ pub(crate) struct MigrationState {
     leaving: BTreeMap<ShardId, (usize, Bytes)>,
     /// When the move timer fires.
     due: Duration,
-    /// The bytes of initial copies received for the current move since startup.
+    /// The bytes that this node has received since startup to fill the shards that the current move adds to it.
     bytes_copied: u64,
     pub(in crate::replica::membership) history: HistoryCopies,
 }
@@ -97,7 +100,7 @@ impl MigrationState {
         self.leaving.keys().copied()
     }
 
-    /// Counts bytes received for an initial copy.
+    /// Counts bytes that were received to fill a shard that is moving to this node.
     pub(in crate::replica::membership) fn count_copied(&mut self, bytes: usize) {
         self.bytes_copied += bytes as u64;
     }
@@ -341,9 +344,10 @@ impl Replica {
         }
     }
 
-    /// Handles the rollback of a move in which seals may have shortened logs, so that log positions that a peer reported may no longer
-    /// exist. After the rollback, the peer may be its region's only replica, and lower positions from such a replica are ignored. If this
-    /// node has not reached the reported positions, it therefore discards them, and the peer reports all its positions again.
+    /// Handles the rollback of a move during which a region may have cut uncommitted entries from its logs (`seal.rs`). Log positions that
+    /// a peer reported may then no longer exist. After the rollback, the peer may be its region's only replica, and lower positions from
+    /// such a replica are ignored. If this node has not reached the reported positions, it therefore discards them, and the peer reports
+    /// all its positions again.
     fn forget_stated_in_move(&mut self, before: &Moves) {
         let taken_back = before
             .under_way
@@ -377,7 +381,8 @@ impl Replica {
         }
     }
 
-    /// Resets the closed timestamp of every peer, until that peer has reported all its log positions again.
+    /// Resets every peer's *closed timestamp*, the time up to which this node has all of that peer's entries, until that peer has reported
+    /// all its log positions again.
     fn forget_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.forget_stated(node);
@@ -438,8 +443,8 @@ impl Replica {
             peer.share(shared.map(|(shard, _)| *shard).collect());
         }
         self.reset_tally(&changed);
-        // Send the rosters (`roster.rs`) again. A peer that has gained a shard may need rosters that it ignored earlier, and this node may
-        // be the only one that knows them.
+        // Send the *rosters* again, which list each region's writers in stored format 1 (`roster.rs`). A peer that has gained a shard may
+        // need rosters that it ignored earlier, and this node may be the only one that knows them.
         self.resend_rosters();
         self.keep_rosters_of(&changed);
         self.follow_writers(turn, &changed);
@@ -484,7 +489,7 @@ impl Replica {
             .insert(shard, (0, Bytes::new()));
     }
 
-    /// Plans this node's transfers for the current stage, unless it has already completed the stage.
+    /// Plans the data that this node must copy in the current stage, unless it has already completed the stage.
     pub(crate) fn begin_stage(&mut self, turn: &Turn<'_>) {
         self.membership.transfers = match self.membership.moving.done < self.moves().since {
             true => self.transfers_due(),

@@ -1,5 +1,5 @@
-//! Recovers a node that lost its data, with two [transfers](crate::replica::membership::transfer) of all its shards:
-//! first the rows, then the votes. The [parent module](super) has a worked example.
+//! Recovers a node that lost its data, with two [transfers](crate::replica::membership::transfer) of all its shards: first the rows, then
+//! the *votes*, which are the values that Paxos acceptors have accepted. The [parent module](super) has a worked example.
 //!
 //! A shard stays *hidden* from reads until the node has the rows of one voting peer or, if no peer votes, of all other
 //! replicas. Before that, the node would report existing rows as missing.
@@ -8,10 +8,12 @@
 //!
 //! - **Values that are already chosen.** Every other replica that still has its data sends its accepted values. If the
 //!   remaining replicas cannot form a quorum, the responses include every chosen value.
-//! - **Values that could be chosen later.** Each replica durably adopts a new shard epoch before it responds. Votes
-//!   from different epochs never count together, so a forgotten vote cannot complete a quorum.
-//! - **Log entries of its own region.** The node does not recover which entries it had stored for its neighbours. Those
-//!   logs are [sealed](crate::replica::membership::seal) again before it votes.
+//! - **Values that could be chosen later.** Every vote belongs to a *shard epoch*, and each replica durably adopts a new epoch before it
+//!   responds. Votes from different epochs never count together, so a forgotten vote cannot complete a quorum.
+//! - **Log entries of its own region.** The node does not recover which entries it had stored for the other replicas in its region. Before
+//!   it votes, those logs are [sealed](crate::replica::membership::seal) again: the region agrees on where they end.
+//!
+//! The return to voting is called *readmission*.
 //!
 //! # Reading order
 //!
@@ -61,7 +63,7 @@ pub(crate) struct LossRecovery {
 
 #[derive(Debug, Default)]
 enum RecoveryPhase {
-    /// No requests have been planned for the current replica roles.
+    /// No requests to peers are planned yet, because recovery has just started or was restarted.
     #[default]
     Unplanned,
     Rows,
@@ -76,7 +78,7 @@ enum RecoveryPhase {
 
 #[derive(Debug)]
 struct VoteRecovery {
-    /// The time from [`RecoveryPhase::Clock`].
+    /// A time that is later than every write of the lost store. It comes from [`RecoveryPhase::Clock`].
     lost_before: Hlc,
     shards: BTreeMap<ShardId, ShardReport>,
     /// This node may have forgotten the log entries that it accepted under ballots below this ballot.
@@ -169,8 +171,8 @@ impl Replica {
         }
     }
 
-    /// Whether the rows that a peer sends are complete: it is voting, and it has not missed a stage of a rebalancing. A peer that is voting
-    /// now has lost no data, even if it was not yet voting when it sent its rows.
+    /// Whether the rows that a peer sends are complete. That requires that the peer is voting, and has not missed a stage of a rebalancing.
+    /// A peer that is voting now has lost no data, even if it was not yet voting when it sent its rows.
     pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
         self.peers.get(&node).is_some_and(|it| it.votes)
@@ -389,10 +391,11 @@ impl Replica {
         }))
     }
 
-    /// Whether a page has the shard epoch in which this node will vote. Always true unless the node is recovering votes.
+    /// Whether a page of a peer's response has the shard epoch in which this node will vote. Always true unless the node is recovering
+    /// votes.
     ///
     /// A peer may be in a newer epoch, in which the lost store voted or which another recovering node started. This node then moves to a
-    /// newer epoch too, and queries all holders again.
+    /// newer epoch too, and queries all replicas of the shard again.
     pub(in crate::replica::membership) fn is_of_epoch_wanted(
         &mut self,
         turn: &Turn<'_>,

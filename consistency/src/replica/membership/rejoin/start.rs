@@ -1,12 +1,12 @@
 //! The startup check: a node votes only if it remembers every vote that it has ever cast.
 //!
-//! In this file, a *start* is one run of the node's process. Every vote and heartbeat carries the sender's store
-//! sequence, and peers record the highest value that they have relied on. At startup, the node queries the peers that
-//! it shares a shard with. A peer responds with that value, and *fences* the node's earlier starts: it ignores their
-//! delayed messages from then on.
+//! In this file, a *start* is one run of the node's process. A *vote* is a Paxos promise or acceptance. Every vote and heartbeat carries
+//! the sender's *store sequence*, a counter that increases as the node writes, and peers record the highest value that they have relied on.
+//! At startup, the node queries the peers that it shares a shard with. A peer responds with that value, and *fences* the node's earlier
+//! starts: it ignores their delayed messages from then on.
 //!
-//! - If a quorum responds and no peer has seen more than the store contains, the node votes.
-//! - If a peer has seen more, the node has lost data and must recover first (`lost.rs`).
+//! - If a quorum responds and no peer has seen more than the store contains, the store is *confirmed* and the node votes.
+//! - If a peer has seen more, the node has lost data. It must recover (`lost.rs`) before it is *readmitted* to voting.
 //! - A peer that was unreachable is queried when it returns, and can still reveal a loss.
 //!
 //! A peer that has lost its own data cannot confirm a store. Some shards have no quorum without that peer, for example
@@ -15,9 +15,9 @@
 //!
 //! # Writes before the store is confirmed
 //!
-//! Until the peers respond, the node does not know where its logs end, and it must not reuse a log position. Writes
-//! therefore wait. If the peers do not respond in time, the writes go to new logs under a new origin. New logs are only
-//! the fallback, because every replica keeps the end of every log that it has ever seen.
+//! Until the peers respond, the node does not know where its logs end, and it must not reuse a log position. Writes therefore wait. If the
+//! peers do not respond in time, the writes go to new logs under a new writer ID (an *origin*). New logs are only the fallback, because
+//! every replica keeps the end of every log that it has ever seen.
 //!
 //! If the process stops before the store is confirmed, the next start checks the state that the store had at the first
 //! unconfirmed start ([`VerifiedPrefix`]), and ignores later writes. Peers never learn the store sequences of those
@@ -139,14 +139,14 @@ pub(crate) struct DeferredRequests {
 /// The state that is loaded when a store is opened.
 pub(crate) struct StoredState {
     pub(crate) clock: Hlc,
-    /// The agreed time at the moment when `clock` was stored.
+    /// The *agreed time*, the latest time that the clocks of a majority of regions had shown, at the moment when `clock` was stored.
     pub(crate) agreed: Hlc,
     /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
     pub(crate) sequence: u64,
     pub(crate) sure: VerifiedPrefix,
     pub(crate) lost: bool,
-    /// The store's incarnation at the time of its readmission.
+    /// The store's *incarnation*, the random number that identifies it, at the time of its readmission.
     pub(crate) readmitted: Option<u64>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
@@ -261,7 +261,7 @@ impl Membership {
         }
     }
 
-    /// Durably records the loss, which invalidates this store's promises and completed stages.
+    /// Durably records the loss, which invalidates this store's promises and its record of completed rebalancing stages.
     fn store_loss(&mut self, turn: &mut Turn<'_>) {
         debug_assert!(
             self.standing == Standing::Lost,
@@ -363,8 +363,8 @@ impl Replica {
                 lost,
             },
         );
-        // Send the configuration too. A node ignores a version with new keyspaces until the sender has answered its startup check
-        // (`reconfigure/configured.rs`).
+        // Send the configuration too. A node ignores a configuration version with new keyspaces until the sender has answered its startup
+        // check (`reconfigure/configured.rs`).
         self.send_configuration(turn, from);
     }
 
@@ -512,8 +512,8 @@ impl Replica {
             // Start new logs. This store or the previous start may have lost the end of a log, and no peer could have detected that.
             self.open_origin(turn);
         }
-        // Report the log positions again. This node may have removed log entries or may vouch for a writer (`sessions/vouching.rs`), and
-        // peers ignored such reports while it was not voting.
+        // Report the log positions again. This node may have removed log entries, or may have reported that an unresponsive writer's logs
+        // have ended (`sessions/vouching.rs`), and peers ignored such reports while it was not voting.
         self.announce_all_logs_again();
         self.membership.standing = Standing::Voting;
         self.set_timer(turn.now.monotonic, Timer::Answered);
@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn an_echo_of_a_heartbeat_from_an_earlier_start_is_ignored() {
+    fn an_acknowledgement_of_a_heartbeat_from_an_earlier_start_is_ignored() {
         // A later start can have lower heartbeat numbers, because they contain only some bits of the start number.
         let (earlier, now) = (first_number(9), first_number(5));
         let mut peer = Peer::new(crate::key::RegionId(1), Vec::new());

@@ -1,8 +1,9 @@
 //! Tracks which store of each node is valid after an eviction.
 //!
-//! An operator can *evict* a region that is down, so that tombstone collection continues without it. For each node, the
-//! configuration records the eviction after which its store was created. A store from before its region's latest
-//! eviction is *outdated*: it can contain rows and votes that the other replicas have since garbage-collected.
+//! A *store* is the content of a node's data directory. An operator can *evict* a region that is down, so that tombstone collection
+//! continues without it. For each node, the *configuration* (the cluster metadata that all nodes agree on) records the eviction after which
+//! its store was created. A store from before its region's latest eviction is *outdated*: it can contain rows and Paxos votes that the
+//! other replicas have since garbage-collected.
 //!
 //! - Peers do not accept data or votes from an outdated store, and do not wait for it.
 //! - Replicas collect tombstones together only if they agree on which stores are outdated.
@@ -14,7 +15,7 @@
 //!
 //! 1. `stores/eviction.rs`: deciding and applying an eviction.
 //! 2. This file: recognizing and replacing an outdated store.
-//! 3. `stores/late.rs`: writes that only the outdated store had.
+//! 3. `stores/late.rs`: *late writes*, which only the outdated store had.
 //! 4. `stores/settled.rs`: when `stable` change streams continue without the region.
 //!
 //! `docs/internals/decisions/0024-an-evicted-region-begins-anew.md` gives the reasons.
@@ -45,12 +46,12 @@ use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
 
-/// The stored value that means that the late writes (`stores/late.rs`) in the previous store still have to be merged.
+/// The value of the `layout::LATE` record while the *late writes*, which only this node's previous store had, still have to be merged.
 const AWAITED: u64 = 1;
-/// The stored value that means that the late writes have been merged.
+/// The value of the `layout::LATE` record once the late writes have been merged.
 const MERGED: u64 = 2;
 
-/// The status of the late writes in this node's previous store.
+/// The status of the late writes: the writes that only this node's previous store had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum LateWrites {
     /// This store did not replace an outdated store.
@@ -72,8 +73,8 @@ pub(crate) struct EvictionState {
     late: LateWrites,
 }
 
-/// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its rosters
-/// (`roster.rs`).
+/// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its *rosters*,
+/// which list each region's writers in stored format 1 (`roster.rs`).
 ///
 /// # Errors
 /// [`Damaged`] if the old store is damaged.
@@ -130,7 +131,7 @@ impl Replica {
         })
     }
 
-    /// The time of the eviction that caused a node to replace its store, or zero if there was none.
+    /// The time of the eviction that caused a node to replace its store, or zero if the node has never replaced it.
     fn renewed(&self, node: NodeId) -> Hlc {
         self.membership.evicted.known.renewed(node)
     }
@@ -247,8 +248,8 @@ impl Replica {
 
     pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
         if self.renewed(node) < at {
-            // Discard the node's earlier reports. Its outdated store may have vouched for a writer (`sessions/vouching.rs`) on the basis of
-            // entries that are now gone.
+            // Discard the node's earlier reports. Its outdated store may have reported where another writer's logs end
+            // (`sessions/vouching.rs`), on the basis of entries that are now gone.
             self.forget_stated(node);
         }
         self.membership.evicted.known.renewed.insert(node, at);

@@ -1,8 +1,11 @@
 //! The acceptor's side of a seal: promising a ballot, accepting ends, and applying a chosen seal.
 //!
-//! A replica accepts ends only when it has the entries up to them. It can append missing entries to those that it
-//! already has, because all tails accepted since the writer's last term are prefixes of the same logs. `seal.rs`
-//! defines the terms *ends*, *tail*, *term* and *blank*.
+//! A replica accepts ends only when it has the entries up to them. It can append missing entries to those that it already has, because all
+//! tails accepted since the writer's last term are prefixes of the same logs.
+//!
+//! A *seal* is a decision by a majority of a region's replicas about where one writer's logs end. The *ends* are the last positions of
+//! those logs. A *tail* is one replica's report of the ends in one shard, and can carry entries too. A *term* is a ballot under which the
+//! writer appends entries. `seal.rs` explains the protocol.
 
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
@@ -147,7 +150,7 @@ impl Replica {
         )
     }
 
-    /// The local positions of the logs that a tail lists.
+    /// Returns a tail with the position up to which this replica has stored each log that `tail` lists.
     pub(super) fn held_of(&self, tail: &Tail) -> Tail {
         let held = tail
             .ends
@@ -196,8 +199,8 @@ impl Replica {
         self.refuse_seal(turn, from, writer, ballot, &refused);
     }
 
-    /// Applies a chosen seal, which commits the logs up to its ends. A replica that has all those entries vouches for the writer, unless
-    /// the writer itself proposed the seal.
+    /// Applies a chosen seal, which commits the logs up to its ends. A replica that has all those entries *vouches* for the writer, unless
+    /// the writer itself proposed the seal: its heartbeats state that the writer has written nothing beyond the ends.
     pub(super) fn on_seal_chosen(&mut self, turn: &mut Turn<'_>, word: &Sealing) {
         let Sealing { writer, ballot, .. } = *word;
         let mut is_news = false;

@@ -1,11 +1,13 @@
 //! The proposer's side of a seal. One attempt covers one writer's logs in many shards, with a separate round for each
 //! shard.
 //!
-//! The proposer is a neighbour or the writer itself. A writer accepts its own ballot last, when its acceptance
-//! completes the majority, and writes nothing under that ballot earlier. Any ends that are ever chosen are therefore a
-//! prefix of the writer's logs.
+//! The proposer is the writer itself or a *neighbour*, another replica in its region. A writer accepts its own ballot last, when its
+//! acceptance completes the majority, and writes nothing under that ballot earlier. Any ends that are ever chosen are therefore a prefix of
+//! the writer's logs.
 //!
-//! `seal.rs` explains the protocol, and defines the terms *ends*, *tail*, *term*, *neighbour* and *blank*.
+//! A *seal* is a decision by a majority of a region's replicas about where one writer's logs end. The *ends* are the last positions of
+//! those logs. A *tail* is one replica's report of the ends in one shard, and can carry entries too. A *term* is a ballot under which the
+//! writer appends entries. `seal.rs` explains the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -124,9 +126,9 @@ impl Replica {
         }
     }
 
-    /// Starts an attempt. If the proposer is a neighbour, it promises last, once enough other replicas have promised. A proposer that alone
-    /// cannot hear the writer therefore keeps accepting the writer's entries. If the proposer is the writer, it promises first, and commits
-    /// nothing from then on.
+    /// Starts an attempt. If the proposer is a neighbour, it promises last, once enough other replicas have promised. If the proposer is
+    /// the only replica that cannot hear the writer, it therefore keeps accepting the writer's entries. If the proposer is the writer, it
+    /// promises first, and commits nothing from then on.
     pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
         let (me, ballot) = (self.me.node, self.fresh_seal(turn));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
@@ -163,7 +165,8 @@ impl Replica {
         self.send_seal(turn, me, attempt, SealStep::Prepare, alone);
     }
 
-    /// Whether the promises so far include every entry that may be committed. If `assumed` is set, this node counts as having promised.
+    /// Whether the replicas that have promised so far together have every entry that may be committed. If `assumed` is set, this node
+    /// counts as having promised.
     fn is_covered(&self, writer: NodeId, shard: ShardId, assumed: bool) -> bool {
         let attempt = self.membership.sealer.attempts.get(&writer);
         let Some(promised) = attempt.and_then(|it| Some(&it.rounds.get(&shard)?.promised)) else {
@@ -210,7 +213,7 @@ impl Replica {
         }
         self.send_seal(turn, me, attempt, SealStep::Prepare, own);
         if !known.is_empty() {
-            // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
+            // Record the peers' store sequences (their counts of writes), so that this node can detect a peer that forgets its promise.
             self.store_all_seen(turn);
             self.send_seal_accepts(turn, attempt, &known);
         }

@@ -5,8 +5,9 @@
 //! deletes all records of that shard, and recovers as after any loss. The shard is then copied from a peer. The other shards keep their
 //! rows and logs, as in an old disk image, so they only fetch the entries that they lack.
 //!
-//! A shard without another voter cannot be copied, and is never discarded. Its votes are intact, so the node keeps
-//! them, and serves the shard again after readmission.
+//! A *voter* is a replica that counts toward a shard's Paxos quorums. A shard without another voter cannot be copied, and is never
+//! discarded. Its promises and accepted values are intact, so the node keeps them, and serves the shard again once it has recovered the
+//! other shards.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Records the time range in which a node may have lost acknowledged writes.
 //!
-//! If a node is the only replica in its region, the writes that it had not yet shipped are lost with its disk. Before
-//! the node votes again, it adds their time range to the configuration as a [`Gap`]. A session that may have seen such
-//! a write gets an error once, and then continues after the gap.
+//! If a node is the only replica in its region, the writes that it had not yet sent to other regions are lost with its disk. Before the
+//! node completes its recovery, it adds their time range to the *configuration*, the cluster metadata that all nodes agree on, as a
+//! [`Gap`]. A session that may have seen such a write gets an error once, and then continues after the gap.
 
 use crate::clock::Hlc;
 use crate::configuration::{Change, Configuration};
@@ -29,7 +29,8 @@ impl Replica {
         if votes.gap.is_none() {
             let shards = votes.shards.iter();
             let alone = shards.filter(|(shard, _)| self.shards.get(shard).is_some_and(is_alone));
-            // Shards replicate independently, so the gap starts at the lowest closed timestamp of any shard.
+            // `closed` is the time up to which some replica has all of this node's writes to a shard. Shards replicate independently, so
+            // the gap starts at the lowest such time.
             let closed = alone.map(|(_, told)| told.closed);
             let mut from = closed.clone().min()?;
             if self.rules.broken(Mutant::GapFromNewestShard) {
@@ -126,7 +127,8 @@ impl Replica {
         })
     }
 
-    /// Advances a causal context past the gaps that contain its timestamps. `None` if no timestamp is in a gap.
+    /// Returns a session's timestamps (one per region), with each timestamp that is in a gap advanced to the end of that gap. `None` if no
+    /// timestamp is in a gap.
     pub(crate) fn beyond_gaps(&self, context: &Context) -> Option<Context> {
         let in_region = |(node, gap)| Some((self.topology.region_of(node)?, gap));
         let mut beyond = None;

@@ -1,4 +1,8 @@
 //! Determines which peers a recovering node needs votes from, and reports why the node cannot vote yet.
+//!
+//! A node's *votes* are the promises and accepted values that it holds as a Paxos acceptor. A node that has lost its data must copy the
+//! accepted values of its peers before it is *readmitted* and votes again (`lost.rs`). An operator *force-removes* a node that is
+//! permanently gone.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

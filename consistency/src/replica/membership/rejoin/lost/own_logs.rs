@@ -1,7 +1,7 @@
-//! Recovers a node's own logs after a data loss, and readmits the node.
+//! Recovers a node's own logs after a data loss, and *readmits* the node, which lets it vote as a Paxos acceptor again.
 //!
-//! With their votes, peers report how much of the lost store's logs they have. The node copies those entries, ends the
-//! old logs there, and starts new logs.
+//! When peers send their accepted values, they also report how much of the lost store's logs they have. The node copies those entries, ends
+//! the old logs there, and starts new logs.
 
 use super::RecoveryPhase;
 use crate::effect::Note;
@@ -16,7 +16,7 @@ use crate::replica::{Replica, Standing};
 use crate::version::Origin;
 
 impl Replica {
-    /// Applies a voter's report of what survives of this node's lost store. Returns whether this node now has its own logs up to the
+    /// Applies a peer's report of what survives of this node's lost store. Returns whether this node now has its own logs up to the
     /// positions that the voter listed.
     pub(crate) fn adopt_remains(
         &mut self,
@@ -76,8 +76,9 @@ impl Replica {
                 self.adopt_epoch(turn, *shard, told.epoch);
             }
         }
-        // Continue the store sequence above any value that the lost store can have reached. The new shard epochs are such a bound. Peers
-        // received them in the vote requests, so they recognize the old disk as outdated if it returns.
+        // Continue the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard
+        // epochs that this recovery chose are clock values, and are such a bound. Peers received them in the vote requests, so they
+        // recognize the old disk as outdated if it returns.
         let epochs = votes.shards.values().map(|it| it.epoch.n);
         let above = epochs.fold(self.membership.seen_by_peers, u64::max);
         self.store_sequence = self.store_sequence.max(above);

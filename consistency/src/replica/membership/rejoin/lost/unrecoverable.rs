@@ -1,7 +1,8 @@
 //! Shards that a node cannot recover after a data loss, because it was their only voter.
 //!
-//! No other node knows the votes or the latest writes of such a shard. The node recovers all other shards and votes again, but it
-//! records these shards as unrecoverable in the same batch. The record lasts until an operator purges the keyspace. Until then:
+//! A *voter* is a replica that counts toward a shard's Paxos quorums, and its *votes* are its promises and accepted values. No other node
+//! knows the votes or the latest writes of such a shard. The node recovers all other shards and votes again, but it records these shards as
+//! unrecoverable in the same batch. The record lasts until an operator purges the keyspace. Until then:
 //!
 //! - The node rejects writes, strong reads, session reads and change streams of the shard.
 //! - The node serves eventual reads only if some data of the keyspace survived, in an old store or in a read-only region. An operator
@@ -123,8 +124,8 @@ impl Replica {
         let is_plain_read = request.command.is_read()
             && request.level == Level::Eventual
             && request.max_staleness.is_none();
-        // Let an eventual read of a hidden shard pass this check. The shard is still being copied from a read-only region, and the caller
-        // rejects the read with that reason instead.
+        // A shard is *hidden* while it is still being copied, here from a read-only region. Let an eventual read of such a shard pass this
+        // check, because the caller rejects it with an error that names the unfinished copy.
         match is_plain_read && (self.is_hidden(shard) || has_data()) {
             true => Ok(()),
             false => Err(keyspace_lost()),
@@ -148,7 +149,7 @@ impl Replica {
             && !self.rules.broken(Mutant::LostKeyspaceMoved)
     }
 
-    /// Records the unrecoverable shards. Must run in the step in which the node starts to vote again.
+    /// Records the unrecoverable shards. Must be stored in the same batch as the node's return to voting.
     pub(super) fn record_unrecoverable(&mut self, turn: &mut Turn<'_>) {
         let mut surviving = BTreeMap::new();
         for shard in self.unrecoverable_shards() {

@@ -3,6 +3,9 @@
 //! Tombstone collection needs all replicas of a shard (`maintenance/tombstones.rs`), so tombstones accumulate on every
 //! node while a region is down. Once the configuration lists the region as *evicted*, the other replicas collect
 //! tombstones without it.
+//!
+//! The *configuration* is the versioned cluster metadata that all nodes agree on. When an evicted node returns, it must replace its store
+//! with an empty one and recover from its peers (`stores.rs`).
 
 use std::time::Duration;
 
@@ -59,9 +62,9 @@ impl Replica {
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
         let earlier = self.membership.evicted.known.regions.get(&region);
-        // The eviction's `known` field is the time up to which other regions have all of the evicted region's writes. This node's closed
-        // timestamps prove that time only if it holds every shard that the region writes. Otherwise `known` is zero, even after an earlier
-        // eviction, because the node that raised that eviction's `known` time may not hold all shards either.
+        // The eviction's `known` field is the time up to which other regions have all of the evicted region's writes. This node can prove
+        // that time only if it holds every shard that the region writes. Otherwise `known` is zero, even after an earlier eviction, because
+        // the node that raised that eviction's `known` time may not hold all shards either.
         let is_sure = self.holds_all_of(region)
             || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
         let known = nodes
@@ -103,7 +106,7 @@ impl Replica {
         known.is_some_and(|it| it.evictions.has(eviction))
     }
 
-    /// The evictions for the next version, if this node knows more than the current version contains.
+    /// The evictions for the next configuration version, if this node knows more than the current version contains.
     pub(crate) fn evictions_due(&self) -> Option<Evictions> {
         let decided = &self.configuration()?.evictions;
         let next = decided.clone().joined(&self.membership.evicted.known);

@@ -1,7 +1,8 @@
-//! Tracks *late writes*: writes that an outdated store acknowledged and that no other region received.
+//! Tracks *late writes*: writes that a node acknowledged before its region was evicted, and that no other region received.
 //!
-//! The process that hosts the replica reads them from the old store and merges them into the new store, row by row
-//! (`eventual/merge.rs`).
+//! An operator *evicts* a region that is down, so that the cluster continues without it. The region's stores are then *outdated*, and each
+//! returning node starts a new store. The process that hosts the replica reads the late writes from the old store and merges them into the
+//! new store, row by row (`eventual/merge.rs`).
 
 use super::{LateWrites, MERGED};
 use crate::configuration::Stage;
@@ -23,7 +24,8 @@ impl Replica {
     }
 
     /// Whether the first stage of a rebalancing must wait until this node's late writes are merged. After that stage this node may leave
-    /// the cluster, and another node may take over quota shares that this node spent in late writes.
+    /// the cluster, and another node may take over this node's share of a quota (a counter that never goes below zero), although late
+    /// writes have already spent that share.
     pub(crate) fn stage_needs_late_writes(&self) -> bool {
         self.awaits_late_writes()
             && self.stage() == Some(Stage::Learning)

@@ -1,17 +1,18 @@
 //! Decides when `stable` change streams can continue without an evicted node.
 //!
-//! An evicted node's closed timestamp does not advance, and the other replicas may have received different parts of its
-//! logs. A replica considers the node *settled* when two conditions hold:
+//! A `stable` stream delivers writes only up to the *stable timestamp*, the time up to which every replica has all writes. An operator can
+//! *evict* a region that is down. An evicted node sends nothing, so it would hold that time back, and the other replicas may have received
+//! different parts of its logs. A replica considers the node *settled* when two conditions hold:
 //!
-//! - The replica rejects the node's store.
+//! - The replica rejects all data from the node's *outdated* store, the store from before the eviction.
 //! - Every other replica has confirmed that it has all of the node's entries that this replica has.
 //!
 //! Each heartbeat lists the sender's settled nodes.
 //!
-//! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others.
-//! The node's next store writes only after it has received rows from a replica that no longer considers it settled. The
-//! node's clock is then above every time that the replica reported while listing the node as settled. The stable
-//! timestamp is the minimum of the reported times, so no entry of the node can arrive at or below it.
+//! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others. When the node
+//! returns with a new store, it writes only after it has received rows from a replica that no longer considers it settled. The node's clock
+//! is then above every time that the replica reported while listing the node as settled. The stable timestamp is the minimum of the
+//! reported times, so no entry of the node can arrive at or below it.
 
 use std::collections::BTreeSet;
 
