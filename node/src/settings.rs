@@ -3,8 +3,8 @@
 //! There are two files:
 //!
 //! - `topology.toml` describes the cluster and is the same on all nodes ([`TopologySettings`]). Until the cluster has a
-//!   [configuration](crate::configuration), the order of the file's entries assigns the numbers by which the core
-//!   identifies regions, nodes and keyspaces ([`Names`]).
+//!   [configuration](crate::configuration), the order of the file's entries assigns the numbers by which the replication code and the
+//!   stored data identify regions, nodes and keyspaces ([`Names`]).
 //! - `node.toml` belongs to one node. Each of its values can also come from the environment or a flag ([`FIELDS`]). A
 //!   flag overrides the environment, which overrides the file, which overrides the default.
 //!
@@ -22,7 +22,8 @@
 //! 6. `settings/live.rs`: the current topology of a running node.
 //! 7. `settings/units.rs`, `settings/filter.rs`, `settings/history.rs`: sizes and durations, the log filter, and the
 //!    size of the change history.
-//! 8. `settings/storage.rs`, `settings/memory.rs`: the size of the cache, and the memory from which its default follows.
+//! 8. `settings/storage.rs`, `settings/memory.rs`: the size of the cache, and the available memory, from which the default size is
+//!    computed.
 //! 9. `settings/http.rs`: the host names and origins that browsers may use.
 //! 10. `settings/example.rs`: example files.
 
@@ -71,7 +72,8 @@ pub use self::units::Span;
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::{Described, Loaded, ServerSettings, Settings};
 
-/// Whether a node without data waits for a configuration that includes it before it serves requests.
+/// Whether a node without data joins a running cluster. Such a node waits until the cluster's topology includes it before it serves
+/// requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Join {
     /// The node does not wait. It starts with its topology file.
@@ -106,7 +108,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Whether the metrics address also serves the console and the HTTP gateway. Without certificates, they require no authentication.
+/// Whether the metrics address also serves the console and the HTTP gateway. If the node has no certificates, the console and the gateway
+/// require no authentication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Console {
     /// Only if the address is a loopback address.
@@ -204,7 +207,7 @@ impl FromStr for LogFilter {
     }
 }
 
-/// A collector's `http://host:port`, or `None` for `off`.
+/// An OpenTelemetry collector's `http://host:port`, or `None` for `off`.
 struct Collector(Option<String>);
 
 impl FromStr for Collector {

@@ -1,9 +1,9 @@
 //! The node's local storage: ordered, checksummed records that change in atomic batches.
 //!
-//! A *record* is a key and a value in one of several column *families*. The core defines their contents
-//! (`docs/internals/architecture.md`). [`open`] returns a [`Store`] on top of an [`Engine`]. The engine only stores raw
-//! bytes. A shared layer above it adds a format version and a checksum to every value, encrypts values if the node has
-//! keys, enforces size limits, and keeps a reserve of free disk space.
+//! A *record* is a key and a value in one of several column *families*. The *core*, the crate that implements replication, defines their
+//! contents (`docs/internals/architecture.md`). [`open`] returns a [`Store`] on top of an [`Engine`]. The engine only stores raw bytes. A
+//! shared layer above it adds a format version and a checksum to every value, encrypts values if the node has keys, enforces size limits,
+//! and keeps a reserve of free disk space.
 //!
 //! # Invariants
 //!
@@ -75,8 +75,8 @@ use self::keyring::Keyring;
 use self::memory::MemoryStore;
 use self::sled::SledStore;
 
-/// The maximum size of a key, in bytes. A row's stored key takes at most 12,301 bytes: a user key of 4096 bytes, which escaping can
-/// double, and an element of 4096 bytes.
+/// The maximum size of a key, in bytes. A row's stored key takes at most 12,301 bytes: a user key of 4096 bytes, which escaping can double,
+/// a set element of 4096 bytes, and a few bytes of overhead.
 pub const KEY_BYTES_MAX: usize = 13 * 1024;
 
 /// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that a record that holds several user values fits.
@@ -197,7 +197,8 @@ pub trait Store: View + 'static {
         self.apply(batch)
     }
 
-    /// The free disk space and the reserve in bytes, if the free space was below the reserve at the last check. Does not block.
+    /// The free disk space and the reserve in bytes, if the free space was below the reserve at the last check. Otherwise `None`. Does not
+    /// block.
     #[doc(hidden)]
     fn shortage(&self) -> Option<(u64, u64)> {
         None
@@ -222,15 +223,15 @@ pub trait Store: View + 'static {
         false
     }
 
-    /// Declares that a family's records with `from <= key < to` will never be read again. The engine may drop them at any time or
-    /// never, which is cheaper than deleting them. The range does not survive a restart. A second call with the same `from`
-    /// replaces the first, and other ranges must not overlap. Does not block on the disk.
+    /// Declares that a family's records with `from <= key < to` will never be read again. The engine may drop them at any time or never,
+    /// which is cheaper than deleting them. The declaration is not persisted, so it must be repeated after a restart. A second call with
+    /// the same `from` replaces the first, and other ranges must not overlap. Does not block on the disk.
     ///
     /// `fjall` drops the records in its next compactions, and `sled` keeps them.
     fn forget(&self, family: Family, from: Bytes, to: Bytes);
 
-    /// Sets the format of new records, which must be a format that this process reads ([`crate::format`]). The default is the
-    /// oldest format. Existing records do not change.
+    /// Sets the format version in which new records are written. It must be a version that this build can read ([`crate::format`]). The
+    /// default is the oldest format. Existing records do not change.
     fn write_format(&self, format: u8);
 
     /// Checks that the disk has space for a batch of `bytes` in addition to the reserve. Writes nothing.
@@ -262,9 +263,9 @@ pub trait Store: View + 'static {
     /// [`StoreError::Poisoned`] and errors of the engine. No data is lost by a failure.
     fn maintain(&self) -> Result<(), StoreError>;
 
-    /// Frees most of the space of overwritten and deleted values. Unlike [`Store::maintain`], it works in steps whose duration
-    /// and temporary disk space do not grow with the store. It calls `proceed` between steps, and returns `false` as soon as
-    /// `proceed` does. A later call continues the work. Do not call it on the commit thread.
+    /// Frees most of the space of overwritten and deleted values. Unlike [`Store::maintain`], it works in steps whose duration and
+    /// temporary disk space do not grow with the store. It calls `proceed` between steps, and stops with the result `false` as soon as
+    /// `proceed` returns `false`. A later call continues the work. Do not call it on the commit thread.
     ///
     /// # Errors
     /// [`StoreError::Full`] if the disk has no room for a step; otherwise as [`Store::maintain`].
@@ -327,10 +328,10 @@ pub struct Stats {
 /// A storage engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 pub enum Engine {
-    /// A log-structured merge tree with a journal. It is the default, because it lost no data in any test.
+    /// A log-structured merge tree with a journal. It is the default, because it lost no data in any of Hansa's storage tests.
     #[default]
     Fjall,
-    /// A log-structured B-tree. The adapter adds the syncs that the engine omits.
+    /// A log-structured B-tree. The engine omits some syncs that durability needs, so its adapter (`store/sled.rs`) adds them.
     Sled,
     /// An engine for tests, which keeps nothing across a restart.
     Memory,
@@ -340,7 +341,7 @@ impl Engine {
     /// All engines.
     pub const ALL: [Engine; 3] = [Engine::Fjall, Engine::Sled, Engine::Memory];
 
-    /// Whether compaction re-encrypts old records with new data keys.
+    /// Whether the engine's compaction re-encrypts old records after the encryption keys have been rotated.
     pub(crate) fn rewrites(self) -> bool {
         self == Engine::Fjall
     }

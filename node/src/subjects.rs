@@ -7,9 +7,10 @@
 //! a value:      0x01 | id 8 | ciphertext | tag 16       the tag covers keyspace and sort key
 //! ```
 //!
-//! Equal values in one row have equal ciphertexts, so conditional writes, siblings and retries can compare values without decrypting them.
-//! To achieve this, the nonce is fixed. GCM-SIV then derives its initialization vector from the plaintext and the value's location. Keys
-//! are random, so a subject that is written again after an erasure gets a different key.
+//! Equal values in one row have equal ciphertexts, so values can be compared without decrypting them, as conditional writes, retries and
+//! the merging of concurrent values require. To achieve this, the nonce is fixed. GCM-SIV then derives its initialization vector from the
+//! plaintext and the value's location. Encryption keys are random, so a subject that is written again after an erasure gets a different
+//! key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -104,7 +105,7 @@ impl SubjectKeyCache {
         (holds || DiskRules::of_process().broken(DiskMutant::LeaseIgnored)).then(|| Arc::clone(key))
     }
 
-    /// Caches the result of a read that started at `began`. If the cache is full, the key is read again next time.
+    /// Caches the result of a read that started at `began`. If the cache is full, the key is not cached.
     pub(crate) fn note(&self, row: &Row, key: Option<&Arc<SubjectKey>>, began: Duration) {
         let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
         keys.remove(row);
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_key_expires_before_an_erasure_finishes_waiting() {
+    fn cached_subject_key_expires_when_its_lease_ends() {
         crate::mutant::holds_unless(DiskMutant::LeaseIgnored, || {
             let remembered = SubjectKeyCache::default();
             remembered.note(&row(0), Some(&key()), Duration::ZERO);

@@ -43,7 +43,7 @@ pub struct Traced<'a> {
     pub outcome: &'static str,
     /// The time from arrival to reply.
     pub took: Duration,
-    /// The header of the reply, which includes the receipt.
+    /// The header of the reply. Its *receipt* reports how the request was served, such as the regions and round trips involved.
     pub header: Option<&'a v1::ReplyHeader>,
 }
 

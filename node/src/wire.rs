@@ -1,9 +1,8 @@
 //! Conversions between protobuf messages and the core's types.
 //!
-//! The core does not depend on protobuf, so client requests and peer messages are converted here. Client messages
-//! identify keyspaces and regions by name, while peer messages use the core's numbers. Decoding also validates, and
-//! returns an error for malformed input. The conversions are functions because both sets of types belong to other
-//! crates, which rules out `From`.
+//! The *core*, the crate that implements replication, does not depend on protobuf, so client requests and peer messages are converted here.
+//! Client messages identify keyspaces and regions by name, while peer messages use the core's numbers. Decoding also validates, and returns
+//! an error for malformed input. The conversions are functions because both sets of types belong to other crates, which rules out `From`.
 //!
 //! # Client messages
 //!
@@ -17,7 +16,7 @@
 //! - `wire/forward.rs`: forwarded client requests and their outcomes.
 //! - `wire/heartbeat.rs`: heartbeats.
 //! - `wire/snapshot.rs`: shard transfers.
-//! - `wire/handover.rs`: recovery of lost votes.
+//! - `wire/handover.rs`: recovery of the consensus votes that a node has lost.
 //! - `wire/changes.rs`: pages of a change stream.
 //!
 //! A conversion of a peer message must not lose any field. `wire/tests/every_field.rs` checks this.
@@ -75,7 +74,8 @@ pub(crate) struct Options {
     ack_regions: u8,
     /// The staleness bound of an eventual read.
     pub(crate) max_staleness: Option<Duration>,
-    /// The ranked consistency preferences of a read, which replace the level. Empty if the request has a single level.
+    /// The consistency levels that a read would accept, best first. If there are any, they are used instead of `level`. Empty if the
+    /// request has a single level.
     pub(crate) wishes: Vec<Wish>,
     /// The time to live of a new value. On the wire, it is a field of the write and not an option.
     pub(crate) ttl: Option<Duration>,
@@ -90,13 +90,13 @@ pub(crate) struct Options {
 pub(crate) struct Target {
     /// The keyspace's number.
     pub(crate) id: KeyspaceId,
-    /// The keyspace's policy.
+    /// The keyspace's type, shard count and accepted write levels.
     pub(crate) policy: Policy,
     /// The level for requests that do not specify a level.
     pub(crate) default_level: Level,
 }
 
-/// The parts of a keyspace's policy that a request needs. They are copied, because the topology may change during the request.
+/// The settings of a keyspace that a request needs. They are copied, because the topology may change during the request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
     pub(crate) value_type: ValueType,
@@ -163,7 +163,8 @@ impl Target {
                 refuse("element", usage.unwrap_or(of_keyspace))
             }
             element => match field {
-                // A bundle stores all its registers in one row, so validate the sort key but leave it out of the row's key.
+                // A keyspace of type `bundle` stores the values of all sort keys of a partition key in one row, so validate the sort key
+                // but leave it out of the row's key.
                 None if self.is_bundle() => {
                     self.any_row(key, sort, None)?;
                     self.any_row(key, b"", None)
@@ -177,8 +178,8 @@ impl Target {
         }
     }
 
-    /// Decodes the `context` of a write to a `multi` keyspace. It is the etag of an earlier read, and identifies the siblings that the
-    /// write replaces.
+    /// Decodes the `context` of a write to a `multi` keyspace. It is the etag of an earlier read, and identifies the concurrent values that
+    /// the write replaces.
     pub(crate) fn seen(&self, context: &Bytes) -> Result<Seen, Failure> {
         if self.policy.value_type != ValueType::Multi {
             let message = "a context applies only to keyspaces of type multi, which keep \
@@ -290,7 +291,7 @@ fn detach(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-/// Checks a register's bytes, and copies them out of the request.
+/// Checks the size of a value, and copies the value out of the request's buffer.
 pub(crate) fn value(field: &'static str, bytes: Bytes) -> Result<Bytes, Failure> {
     if bytes.len() > VALUE_BYTES_MAX {
         let (is, most) = (bytes.len(), VALUE_BYTES_MAX);
@@ -426,7 +427,7 @@ impl Options {
     pub(crate) fn wished(&self, rank: usize) -> Options {
         let wish = &self.wishes[rank];
         let deadline = match rank + 1 < self.wishes.len() {
-            // Leave some time for the next preference.
+            // End slightly before the request's deadline, to leave some time for the next preference.
             true => self.began + in_time(self.deadline.saturating_sub(self.began)),
             false => self.deadline,
         };
@@ -440,7 +441,7 @@ impl Options {
         }
     }
 
-    /// Returns the options for a later part of the same request, which must also see `context`.
+    /// Returns the options for a later part of the same request, whose session must also include the writes that `context` covers.
     pub(crate) fn having_seen(&self, context: &Context) -> Options {
         let mut options = self.clone();
         options.context.join(context);
@@ -582,8 +583,8 @@ fn region_names(names: &Names, regions: &[hansa_consistency::key::RegionId]) -> 
     regions.iter().map(name).collect()
 }
 
-/// Converts a row's value to the `Content` type of a reply message. Gives `None` for a missing row, and for a set element, which
-/// has no value besides its key.
+/// Converts a row's value to the `Content` type of a reply message. Evaluates to `None` for a missing row, and for a set element, which has
+/// no value besides its key.
 macro_rules! content {
     ($message:ident, $found:expr) => {{
         use hansa_consistency::request::Found;

@@ -1,9 +1,10 @@
-//! Handlers that change the cluster's configuration: its topology, default levels and evictions.
+//! Handlers that change the cluster's configuration: its topology, the keyspaces' default consistency levels, and the evictions of regions
+//! that are down for a long time.
 //!
-//! The *topology* lists the regions, nodes and keyspaces. The *configuration* is the versioned metadata that all nodes
-//! agree on, and it contains the topology. The core runs the consensus on each version
-//! (`docs/internals/membership.md`), `settings/topology/apply.rs` computes and validates the next topology, and
-//! `configuration.rs` applies each decided version to the node. This directory turns operator requests into proposals.
+//! The *topology* lists the regions, nodes and keyspaces. The *configuration* is the versioned metadata that all nodes agree on, and it
+//! contains the topology. The *core* (the crate `hansa-consistency`) runs the consensus on each version (`docs/internals/membership.md`),
+//! `settings/topology/apply.rs` computes and validates the next topology, and `configuration.rs` applies each decided version to the node.
+//! This directory turns operator requests into proposals.
 //!
 //! This file serves `Cluster.ApplyTopology`. It derives the next topology from the newest version and proposes it. If
 //! another change is decided first, it starts again from that version. A node proposes only one change at a time. This
@@ -48,7 +49,7 @@ use crate::greeting::Greeting;
 use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
 use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, TopologySpec};
 
-/// The part of an [`Edge`] that follows and changes the cluster's configuration.
+/// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
 #[derive(Default)]
 pub(super) struct TopologyState {
     /// The newest configuration whose topology and default levels this node has applied.
@@ -57,8 +58,8 @@ pub(super) struct TopologyState {
     change_turn: tokio::sync::Mutex<()>,
     /// A peer's configuration that assigns other IDs than this node's topology file does.
     offered: watch::Sender<Option<Arc<Configuration>>>,
-    /// The handshake state, which knows the formats that the nodes read. The reference is weak because that state holds the store,
-    /// which must close when the node stops.
+    /// The state of the handshakes with peers, which records the stored formats (versions of the on-disk layout) that each node can read.
+    /// The reference is weak because that state holds the store, which must close when the node stops.
     greeting: OnceLock<Weak<Greeting>>,
     joining: JoiningNodes,
 }
@@ -79,7 +80,8 @@ struct UnavailableVoters {
 }
 
 impl UnavailableVoters {
-    /// Reads the sets from a node's status. The node is not among its own peers, but may also have lost data.
+    /// Collects the nodes that have lost their data or are evicted, according to the local node's status. The local node is not in its own
+    /// list of peers, so its data loss is checked separately.
     fn of(status: &replica::Status) -> UnavailableVoters {
         let peers = |is: fn(&&PeerStatus) -> bool| status.peers.iter().filter(is).map(|it| it.node);
         let own = (status.standing == Standing::Lost).then_some(status.node);
@@ -243,8 +245,8 @@ fn requested_topology(
     fleet.with_values(&file, &request.set).map_err(wrong("set"))
 }
 
-/// The request that purges the dropped keyspaces whose retention has ended. It fails if the topology changes first, for example
-/// because a keyspace is brought back.
+/// The request that purges the dropped keyspaces whose retention has ended. It fails if the topology changes first, for example because an
+/// operator restores a dropped keyspace.
 fn purge_due(names: &Names, now_ms: u64) -> Option<v1::ApplyTopologyRequest> {
     let due = names.dropped().filter(|(_, until_ms)| now_ms >= *until_ms);
     let purge: Vec<String> = due.map(|(name, _)| name.to_owned()).collect();
@@ -260,7 +262,7 @@ fn known_nodes<'a>(names: &Names, named: &'a [String]) -> BTreeSet<&'a String> {
     named.iter().filter(|it| names.node(it).is_some()).collect()
 }
 
-/// The nodes that a current or past rebalancing has skipped, and that have not caught up.
+/// The nodes that were unreachable during a current or past rebalancing, which continued without them, and that have not caught up.
 pub(crate) fn absent(names: &Names) -> Vec<String> {
     let absences = names.moves().map(|it| &it.absences).into_iter();
     let nodes = absences.flat_map(|it| it.absent.iter().chain(it.missed.keys()));
@@ -341,21 +343,22 @@ impl Edge {
         Ok(next)
     }
 
-    /// Returns a warning if node numbers are running out.
+    /// Returns a warning if few *node numbers* are left for new nodes. Stored data identifies each node by such a number.
     pub(super) fn number_shortage(&self) -> Option<String> {
         self.names().number_shortage(self.may_reuse_numbers())
     }
 
-    /// Whether the cluster's stored format allows new nodes to get the numbers of removed nodes.
+    /// Whether the cluster writes stored format 3 or later, in which a new node can get the numeric ID of a removed node.
     fn may_reuse_numbers(&self) -> bool {
         let greeting = self.greeting();
         greeting.is_some_and(|it| it.writes_format_3())
     }
 
-    /// Collects the facts that decide which node numbers can be reused.
+    /// Collects the facts that decide which numeric IDs of removed nodes can be given to new nodes.
     fn reuse(&self, names: &Names) -> Reuse {
-        // The newest configuration version that a member is known to have. A member that has completed a rebalancing stage knows that
-        // stage's version, and the configuration records this even while the member is down.
+        // The newest configuration version that a member is known to have. Besides the member's own report, use the last rebalancing stage
+        // that it completed: the member must have known the version that began that stage. The configuration records completed stages, so
+        // this works even while the member is down.
         let known_to = |node: NodeId| {
             let reported = self
                 .heard()
@@ -372,8 +375,8 @@ impl Edge {
         }
     }
 
-    /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node tries, and the first one
-    /// succeeds.
+    /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node runs this loop, and the first proposal
+    /// to be decided carries out the purge.
     pub(super) async fn purge_dropped_keyspaces(&self) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
@@ -416,8 +419,9 @@ impl Edge {
                 given_up: given_up.clone(),
                 max_rate,
             };
-            // Find the version that the proposal follows. Once a topology has been applied, `before` has the configuration's version
-            // and may be newer than `known`. Until then, `before` comes from the topology file, so use the version of `known`.
+            // Find the configuration version on which the proposal is based. Once an operator has applied a topology, `before` comes from
+            // the configuration, and its version may be newer than that of `known`. Until then, `before` comes from the topology file and
+            // has no version, so use the version of `known`.
             let unapplied = known.filter(|it| !it.is_applied());
             let after = unapplied.map_or(before.version(), |it| it.version);
             turn.propose(after, change).await?;
@@ -500,8 +504,8 @@ impl Edge {
             && status.entries_uncommitted == 0
     }
 
-    /// Receives a peer's configuration that conflicts with this node's file. Only a node without a configuration or data can use
-    /// it.
+    /// Saves a peer's configuration that conflicts with this node's topology file, so that the node can switch to it. Ignores the
+    /// configuration unless this node still uses its file and has stored no writes.
     pub(crate) fn offer(&self, configuration: &Bytes) {
         if self.is_unused()
             && let Ok(offered) = Configuration::from_record(configuration)

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_directives_are_filters() {
+    fn log_filter_accepts_levels_and_per_module_directives() {
         let rest = [
             "INFO",
             "hansa_node=debug,warn",

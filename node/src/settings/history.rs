@@ -1,4 +1,5 @@
-//! The size limit of the change history, whose default depends on the data disk.
+//! The size limit of the *change history*, the log entries that a node retains for change streams. The default limit depends on the size of
+//! the data disk.
 
 use std::path::Path;
 

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use super::problem::{Problem, SettingsError};
 use super::source::Partial;
 
-/// The exceptions to the HTTP API's browser restrictions. By default, there are none.
+/// The additional host names and origins that the HTTP API accepts from browsers. Both lists are empty by default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct HttpSettings {

@@ -25,7 +25,7 @@ impl Lines {
         self.at(self.line(field))
     }
 
-    /// The line number of that location, starting at 1.
+    /// The line number of a value, starting at 1. For a missing value, the line of the nearest enclosing table, or else 1.
     pub(super) fn line(&self, field: &str) -> usize {
         let parents = field.rmatch_indices(['.', '[']);
         let nearest = std::iter::once(field).chain(parents.map(|(end, _)| &field[..end]));
@@ -61,7 +61,8 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
     walk("", table.get_ref(), &mut |path, span| {
         let line = line_of(text, span.start);
         lines.lines.entry(path.to_owned()).or_insert(line);
-        // A table and its first inner table may share a header. The inner table wins.
+        // A header such as `[a.b]` defines both an outer and an inner table, so the two can have the same byte range. The inner table is
+        // visited later, so its path is the one that is kept for that range.
         spans.insert((span.start, span.end), path.to_owned());
     });
     let value = toml::from_str(text).map_err(|error| {

@@ -1,7 +1,8 @@
 //! The current topology of a running node.
 //!
-//! A node has one [`LiveNames`], and each component holds a handle to it instead of its own copy of [`Names`]. A component that needs
-//! a table computed from the topology wraps the table in a [`Derived`], which cannot return an outdated value.
+//! A node has one [`LiveNames`], and each component holds a handle to it instead of its own copy of [`Names`]. `Names` is the topology with
+//! its lookups between names and IDs. A component that needs a value computed from the topology wraps that value in a [`Derived`], which
+//! cannot return an outdated value.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -45,7 +45,7 @@ fn cgroup_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
     let mut file_system = file_system.split(' ');
     let (kind, options) = (file_system.next()?, file_system.nth(1)?);
     let lists = |list: &str, name: &str| list.split(',').any(|it| it == name);
-    // Version 2 has one hierarchy, which is listed without controllers.
+    // Cgroups version 2 has a single hierarchy, whose line in `/proc/self/cgroup` has an empty list of controllers.
     let (controller, files): (&str, &[&str]) = match kind {
         "cgroup2" => ("", &["memory.max", "memory.high"]),
         "cgroup" if lists(options, "memory") => ("memory", &["memory.limit_in_bytes"]),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_the_memory_controller_of_version_1() {
+    fn cgroup_v1_limit_is_read_from_the_group_of_the_memory_controller() {
         let groups = "5:cpu:/other\n4:memory:/a\n0::/\n";
         let mounts = format!(
             "37 36 0:33 / /cpu rw - cgroup cgroup rw,cpu\n40 36 0:36 / /memory rw - cgroup cgroup rw,memory\n{V2}"

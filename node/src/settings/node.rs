@@ -29,7 +29,7 @@ pub struct Settings {
     pub peer_listen: SocketAddr,
     /// The address for metrics, or `None` to disable them.
     pub metrics_listen: Option<SocketAddr>,
-    /// Whether the console and the HTTP gateway are served there, too.
+    /// Whether the console and the HTTP gateway are also served on `metrics_listen`.
     pub console: Console,
     /// The directory with this node's certificates, or `None` to disable TLS.
     pub certs: Option<PathBuf>,
@@ -41,13 +41,13 @@ pub struct Settings {
     pub engine: Engine,
     /// The total size limit of the log entries that are retained for unreachable nodes, in bytes.
     pub log_bytes: u64,
-    /// The longest time for which those log entries are retained.
+    /// The longest time for which log entries are retained for unreachable nodes.
     pub log_age: Duration,
-    /// How long the change history is retained.
+    /// How long the node retains the *change history*, the log entries that change streams read.
     pub history: Duration,
     /// The size limit of the change history of all keyspaces, in bytes.
     pub history_bytes: u64,
-    /// The newest format that is written; `None` for the newest that all nodes read.
+    /// The newest version of the on-disk format that the node may write. `None` means the newest version that all nodes can read.
     pub format_max: Option<u8>,
     /// The format of log lines.
     pub log_format: LogFormat,
@@ -59,9 +59,9 @@ pub struct Settings {
     pub reflection: bool,
     /// The topology of the cluster.
     pub topology: TopologySettings,
-    /// The residency, parts, encryption and read-only regions of the keyspaces.
+    /// The keyspaces' settings for data residency, encryption, read-only regions, and storing a key prefix in a separate keyspace.
     pub protections: Protections,
-    /// The regions that do not serve clients.
+    /// The regions that store data and vote, but do not serve clients.
     pub witnesses: BTreeSet<String>,
     /// Whether the topology was fetched from another node. No operator keeps a fetched file up to date, so the node does not report the
     /// file's differences from the cluster's configuration.
@@ -130,8 +130,8 @@ impl Settings {
         let partial = Partial::merge(flags, environment, file);
         let path = partial.path("topology")?;
         let named = match partial.place("topology") {
-            // The default path has no location of its own. If that file is missing, point to where `node.toml` should have named a
-            // topology file.
+            // `named` is the location to report if the topology file cannot be read. If the path is the default, no flag, variable or line
+            // has set it, so report the place in `node.toml` where the setting belongs.
             Place::Unknown => partial.place_in_file("topology"),
             given => given,
         };
@@ -256,8 +256,9 @@ impl Settings {
         self.topology_file().names().map(Arc::new)
     }
 
-    /// Reports a problem if the node would store the encryption keys of data subjects without encryption at rest, or with an engine
-    /// that cannot rotate its data keys. An erased key could then be recovered from the disk.
+    /// Reports a problem if the node would store the encryption keys of data subjects (partition keys whose values are erased by destroying
+    /// their encryption key) without encryption at rest, or with an engine that cannot rotate the keys for encryption at rest. An erased
+    /// key could then be recovered from the disk.
     fn unencrypted_keys_problem(&self) -> Option<Problem> {
         let (region, _) = self.topology.nodes().find(|(_, it)| it.name == self.node)?;
         let region = &self.topology.regions[region].name;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Where a value was given.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Place {
-    /// The value was set by a program, is a default, or is missing while there is no file.
+    /// There is no location to report: the value was set in code, is a default, or is missing and no settings file is used.
     #[default]
     Unknown,
     /// On the command line, by this flag.

@@ -117,7 +117,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// Values from the environment. Unknown variables are ignored, because clients use the same prefix.
+    /// Values from the environment. Unknown variables are ignored, because the variables of clients also start with `HANSA_`.
     pub fn environment(variables: impl IntoIterator<Item = (String, String)>) -> Partial {
         let mut partial = Partial::default();
         for (name, value) in variables {

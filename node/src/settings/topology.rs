@@ -1,9 +1,9 @@
 //! The topology as operators describe it: regions, nodes and keyspaces by name, with validation.
 //!
-//! Operators and clients use names, but the core and the stored data use numbers. A number must keep its meaning in
-//! later topologies, because existing records contain it. This directory parses topologies, assigns the numbers, and
-//! computes the next topology from a requested change. `service/topology.rs` proposes the result to the cluster. See
-//! `docs/operate/topology.md` for the operator's view.
+//! Operators and clients use names, but the replication code (the *core*) and the stored data use numbers. A number must keep its meaning
+//! in later topologies, because existing records contain it. This directory parses topologies, assigns the numbers, and computes the next
+//! topology from a requested change. `service/topology.rs` proposes the result to the cluster. See `docs/operate/topology.md` for the
+//! operator's view.
 //!
 //! # Reading order
 //!
@@ -95,10 +95,11 @@ pub struct KeyspaceSettings {
     pub replicas: u16,
     /// The number of shards. The default in a file is 64.
     pub shards: u16,
-    /// The level for requests that do not specify one: `eventual`, `session` or `strong`. The default in a file is
-    /// `eventual`, or `strong` for bundles and for keyspaces that accept only strong writes.
+    /// The level for requests that do not specify one: `eventual`, `session` or `strong`. The default in a file is `eventual`, or `strong`
+    /// for keyspaces of type `bundle` and for keyspaces that accept only strong writes.
     pub default_level: String,
-    /// `strong_wins` or `strong_only`. The default in a file is `strong_wins`.
+    /// Which writes the keyspace accepts: `strong_wins` accepts writes at every level, and `strong_only` accepts only strong writes. The
+    /// default in a file is `strong_wins`.
     pub mixing: String,
     /// The time to live for writes that do not specify one, as a number with `s`, `m`, `h` or `d`. Without it, values do not
     /// expire.
@@ -155,7 +156,8 @@ impl TopologySettings {
         self.problems_with_witnesses(&BTreeSet::new())
     }
 
-    /// Like `problems`, but these regions are witnesses, which may have fewer nodes than the replication factor.
+    /// Like `problems`, but allows the regions in `witnesses` to have fewer nodes than the replication factor. A *witness* is a region that
+    /// stores data and votes, but serves no clients.
     pub(super) fn problems_with_witnesses(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(name_problem("cluster_id", &self.cluster_id));

@@ -26,8 +26,8 @@ use crate::mutant::{DiskMutant, DiskRules};
 enum Kept {
     Reserve,
     HalfReserve,
-    /// Only the space for flushes, which is half of the configured reserve. This limit applies to compactions, which may use the rest
-    /// because the reserve is kept for them.
+    /// Half of the configured reserve, which is the space that the engine needs for flushes. This limit applies to compactions. They may
+    /// use the rest of the reserve, because it is kept free for them.
     Minimum,
 }
 
@@ -39,9 +39,9 @@ pub(super) struct Checked<R> {
     directory: Option<Arc<Directory>>,
     engine: Engine,
     options: Options,
-    /// The data keys, if records are encrypted.
+    /// The encryption keys, if records are encrypted.
     keys: Option<Arc<Keyring>>,
-    /// Set once, by the first failed batch or sync.
+    /// The description of the first failed batch or sync. Once it is set, all writes are rejected.
     poison: OnceLock<String>,
     /// The format of new records.
     format: AtomicU8,
@@ -102,7 +102,7 @@ impl<R: RawStore> Checked<R> {
         outcome
     }
 
-    /// Checks the bounds of every write, and the free space for all of them.
+    /// Checks the key and value size of every write, and that the disk has space for the whole batch.
     fn admit(&self, batch: &[Write], kept: Kept) -> Result<(), StoreError> {
         let mut bytes = 0;
         for write in batch {

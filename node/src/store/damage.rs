@@ -1,4 +1,5 @@
-//! Finds the damaged tables of a store, and replaces each with a table of its intact records.
+//! Finds the damaged *tables* (sorted files of the log-structured merge tree) of a store, and replaces each with a table of its intact
+//! records.
 //!
 //! A disk damages blocks of files, not single records. A lost block takes an unknown number of records with it, and uncovers the older
 //! versions of their keys in other tables. The caller must therefore discard or distrust every [`LostRange`] before it serves a store
@@ -14,14 +15,14 @@ use hansa_consistency::port::Family;
 use super::directory::{db_of, lock};
 use super::{Engine, StoreError, fjall};
 
-/// A callback that receives the size of each piece that was read, and can pause or end the search. Once damage has been found,
-/// it receives 0, so that it stops pausing and the search ends soon.
+/// A callback that throttles the search for damage. It receives the number of bytes of each read, and can sleep or end the search. Once
+/// damage has been found, it receives 0 instead, so that the rest of the search is not throttled.
 pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
 
 /// Keys whose newest records may be lost. Both bounds are inclusive, and `None` is unbounded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LostRange {
-    /// `None` for the engine's own records.
+    /// The column family of the keys, or `None` for the engine's own metadata.
     pub(crate) family: Option<Family>,
     pub(crate) from: Option<Bytes>,
     pub(crate) to: Option<Bytes>,
@@ -41,7 +42,7 @@ impl LostRange {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DamagedTable {
     pub(crate) path: PathBuf,
-    /// Empty if all records are intact.
+    /// The key ranges that the table has lost. Empty if all records are intact.
     pub(crate) lost: Vec<LostRange>,
     pub(super) family: Option<Family>,
     pub(super) id: u64,
@@ -69,7 +70,7 @@ pub(crate) fn table_bytes(dir: &Path) -> u64 {
     fjall::damage::table_bytes(&db_of(dir))
 }
 
-/// Replaces these tables of the closed store in `dir`, and keeps their files in `aside`. Can be repeated after a crash.
+/// Replaces these tables of the closed store in `dir`, and keeps the damaged files in the directory `aside`. Can be repeated after a crash.
 pub(crate) fn replace(dir: &Path, tables: &[DamagedTable], aside: &Path) -> Result<(), StoreError> {
     let (_lock, db) = (lock(dir)?, db_of(dir));
     tables

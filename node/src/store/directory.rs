@@ -12,8 +12,8 @@ use super::{Engine, StoreError};
 use crate::disk::DiskSpace;
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// The version of the directory's layout, the record keys, and the adapter's use of the engine. Versions before 0.1.0 wrote format
-/// 1, which no release reads.
+/// The version of the directory's layout, the record keys, and the adapter's use of the engine. Development versions before 0.1.0 wrote
+/// lower numbers, which no release reads.
 const FORMAT: u32 = 4;
 
 const TITLE: &str = "hansa store";
@@ -102,7 +102,7 @@ impl Directory {
     }
 }
 
-/// The engine's files of the store in `dir`.
+/// The directory that holds the engine's files for the store in `dir`.
 pub(super) fn db_of(dir: &Path) -> PathBuf {
     dir.join("current").join("db")
 }
@@ -272,7 +272,8 @@ fn check_format(current: &Path, engine: Engine) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The engine's name and the format. Later formats keep these three lines and may add others.
+/// Parses the `FORMAT` file, and returns the engine's name and the format number. Later formats must keep its first three lines, and may
+/// add others.
 fn parse_format(text: &str) -> Option<(&str, u32)> {
     let mut lines = text.lines();
     (lines.next()? == TITLE).then_some(())?;

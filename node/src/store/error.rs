@@ -8,7 +8,7 @@ use rustix::io::Errno;
 
 use super::Engine;
 
-/// The operation that is named in errors about a missing encryption key.
+/// The `what` of the `StoreError::Io` that reports a missing or wrong encryption key. Such errors are recognized by this text.
 const NO_KEY: &str = "encryption at rest";
 
 /// An error of a store. No message contains a key or a value.
@@ -34,7 +34,8 @@ pub enum StoreError {
         /// The first failure.
         cause: String,
     },
-    /// Free disk space is below the reserve. Nothing was applied. Writes are accepted again as soon as there is space.
+    /// Free disk space is below the reserve that the store keeps for flushes and compactions. Nothing was applied. Writes are accepted
+    /// again as soon as there is space.
     #[error("the disk is full: {free} bytes free, {needed} bytes needed")]
     Full {
         /// Free bytes on the store's file system.
@@ -204,8 +205,8 @@ impl StoreError {
     }
 }
 
-/// Describes the mismatch. If `wanted` is the memory engine, the message omits `found`, because such a node does not read the store's
-/// `FORMAT` file.
+/// The message for a store that was created by engine `found` while the node is configured for engine `wanted`. If `wanted` is the memory
+/// engine, the message omits `found`, because such a node does not read the `FORMAT` file that names the store's engine.
 fn engine_mismatch(found: &str, wanted: Engine) -> String {
     if wanted == Engine::Memory {
         return "was created by an on-disk engine, but the node is configured for memory; set `engine` to the engine \

@@ -1,15 +1,15 @@
 //! The adapter for `fjall`, a log-structured merge tree and the default engine.
 //!
-//! Each family is one `fjall` keyspace, which is unrelated to a Hansa keyspace. All families share one *journal*, the
-//! engine's write-ahead log. A batch is one checksummed journal entry, which makes it atomic, and a sync is one
-//! `fdatasync` of the journal.
+//! Each column *family* of the store is one `fjall` keyspace, which is unrelated to a Hansa keyspace. All families share one *journal*, the
+//! engine's write-ahead log. A batch is one checksummed journal entry, which makes it atomic, and a sync is one `fdatasync` of the journal.
 //!
 //! The adapter and its callers compensate for these properties of the engine:
 //!
 //! - A point read returns the newest state of a key, even in the middle of a batch. The adapter reads through
 //!   snapshots.
 //! - The engine's recovery deletes or truncates the files that it cannot use, and continues without them. The adapter checks all manifests
-//!   and journals first. Batch markers (`fjall/markers.rs`) and the store sequence (`store/sequence.rs`) detect the remaining losses.
+//!   and journals first. Two counters detect the remaining losses: *batch markers* are records that number each family's batches
+//!   (`fjall/markers.rs`), and the *store sequence* is a write counter with a copy outside the engine (`store/sequence.rs`).
 //! - The engine fails to open a journal whose last batch lacks a sector after a power loss, and does not always report a failed journal
 //!   sync. The adapter handles both.
 //! - The engine compacts only as a side effect of writes. `maintain` and `reclaim` compact on request.
@@ -68,8 +68,8 @@ use super::{Engine, KEY_BYTES_MAX, Options, StoreError};
 use crate::lock::lock;
 
 /// The number of the engine's background threads. The first thread passes compactions to the other threads, and spins while all of them are
-/// busy. The families of rows and of logs often have long compactions at the same time. This number still leaves a thread idle then, which
-/// prevents the spinning.
+/// busy. The families `Data` and `Log` often have long compactions at the same time. The number is high enough to leave a thread idle even
+/// then, which prevents the spinning.
 const WORKERS: usize = 5;
 
 /// How long `maintain` waits for a write buffer to be flushed.
@@ -92,7 +92,7 @@ pub(super) struct FjallStore {
     /// Held while a batch is written and while a snapshot is taken. Otherwise the engine's background work could expose half of a
     /// batch to a snapshot. Reads without a snapshot never wait for this lock.
     batches: Mutex<Markers>,
-    /// Whether the stored format allows batch markers.
+    /// Whether the node writes format 4 or later. Older versions of Hansa would read batch markers as damaged records.
     may_mark: AtomicBool,
     /// The number of batches that were applied, and the number that were synced.
     applied: AtomicU64,
@@ -108,7 +108,7 @@ pub(super) struct FjallStore {
     /// The key ranges that compaction may drop, by family.
     forgotten: [Arc<Forgotten>; Family::ALL.len()],
     tuning: Tuning,
-    /// The free disk space that the next compactions may need, as of the last housekeeping.
+    /// The free disk space that the next compactions may need, as of the last call of `housekeep`.
     compaction_bytes: AtomicU64,
     /// When the store began to close. The compaction filters share it.
     closing: Arc<OnceLock<Instant>>,
@@ -199,7 +199,8 @@ impl FjallStore {
         if let Some((_, last_write)) = families.find(|it| it.0 == keyspace) {
             last_write.fetch_max(self.db.seqno(), Ordering::Relaxed);
         }
-        // Sync immediately, because the marker of the next batch may state that all earlier batches are synced.
+        // Sync immediately, because this batch is not counted in `applied`. The next batch's marker could otherwise wrongly state that all
+        // earlier batches are synced.
         let mut batch = self.db.batch().durability(Some(PersistMode::SyncData));
         batch.remove(keyspace, &NOWHERE[..]);
         batch.commit().map_err(|error| failure("writing", error))?;
@@ -208,7 +209,7 @@ impl FjallStore {
 
     /// If the journal is long, flushes all families and then empties the journal. This shortens the next startup, which replays the current
     /// journal. The engine itself starts a new journal only at a larger size. An encrypted store also empties a short journal, which may
-    /// hold records that use data keys from before a rotation.
+    /// hold records that are encrypted with keys from before a key rotation.
     fn empty_journal(&self) -> Result<(), StoreError> {
         let is_long = self.journal.is_long();
         let is_long = is_long.map_err(StoreError::io("checking the journal size"))?;
@@ -287,11 +288,12 @@ fn watched<T>(is_suspect: &AtomicBool, result: Result<T, StoreError>) -> Result<
     result
 }
 
-/// Gives the options of `tuning` to an existing database.
+/// Updates the options that an existing database has stored, so that they match `tuning`.
 fn retune(path: &Path, tuning: Tuning) -> Result<(), StoreError> {
     match tuning.store_options(path) {
         Ok(_) => Ok(()),
-        // A node with a full disk must still start. If the catalog is unreadable, opening the database reports that next.
+        // Only warn about an I/O error, because a node with a full disk must still start. If the stored options are unreadable, opening the
+        // database fails afterwards.
         Err(fjall::LsmError::Io(error)) => {
             tracing::warn!(%error, "cannot update the storage engine's options; the write buffers keep their previous sizes \
                 until the next startup");
@@ -396,8 +398,9 @@ impl RawStore for FjallStore {
                     samples.offer(family, key, value.map_or(0, <[u8]>::len), seqno);
                 }
                 let keyspace = &self.families[family as usize];
-                // Copy into the engine's own byte type, whose prefixes it compares without following a pointer. Its memtables make
-                // about twenty comparisons for each read and write.
+                // Pass slices, so that the engine copies them into its own byte type. That type stores the first bytes inline, so comparing
+                // two keys often needs no pointer access. This matters because a memtable makes about twenty comparisons for each read and
+                // write.
                 match value {
                     Some(value) => writes.insert(keyspace, key, value),
                     None => writes.remove(keyspace, key),
@@ -590,7 +593,7 @@ impl FjallView {
                 .range::<&[u8], _>(&self.families[family as usize], (from, to)))
         })?;
         let mut pairs = order.arrange(pairs);
-        // The visitor runs outside the guard, so that its panics reach its caller.
+        // Call `visit` outside `guarded`, which turns panics into errors, so that a panic in `visit` reaches the caller.
         while let Some((key, value)) = guarded(Engine::Fjall, || {
             let pair = pairs.next().map(fjall::Guard::into_inner).transpose();
             pair.map_err(|error| read_failure(family, error))

@@ -3,8 +3,8 @@
 //!
 //! In a log-structured merge tree, deleting a record costs as much as writing it. Compaction rewrites records anyway and can omit them, so
 //! a forgotten record costs only its space until then. The node forgets the entries that it truncates from its replication logs. Every
-//! flush of the log family writes a table with the newest entries of many logs, so those tables overlap and are compacted often. A table
-//! that holds only forgotten entries is dropped without a compaction (`store/fjall/reclaim.rs`).
+//! flush of the column family `Log` writes a table with the newest entries of many logs, so those tables overlap and are compacted often. A
+//! table that holds only forgotten entries is dropped without a compaction (`store/fjall/reclaim.rs`).
 //!
 //! The ranges are not persisted. The caller must declare them again after it opens the store.
 

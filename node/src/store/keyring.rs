@@ -1,7 +1,7 @@
 //! The *data keys* that encrypt a node's records at rest.
 //!
-//! There is one current key for each keyspace and one for all other records. Older keys are kept while records may
-//! still use them. `keyring/file.rs` stores the keys, protected by the key provider.
+//! There is one current key for each keyspace and one for all other records. Older keys are kept while records may still use them.
+//! `keyring/file.rs` stores the keys, protected by the *key provider*, a key file or an external command that wraps and unwraps keys.
 //!
 //! A key is durable in that file before any record is encrypted with it. After a rotation, the engine rewrites all its
 //! tables with the new keys. Old keys are dropped only at startup, which reads every record. Until then, the engine's
@@ -26,7 +26,7 @@ use crate::limits::DATA_KEYS_MAX;
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::provider::Provider;
 
-/// The name of the file in the data directory.
+/// The name of the key file in the data directory.
 pub(crate) const FILE: &str = "keys";
 
 /// The data keys of a node that encrypts its store.
@@ -35,7 +35,7 @@ pub(crate) struct Keyring {
     provider: Provider,
     /// The number of keyspaces in the topology.
     keyspaces: AtomicU16,
-    /// Held while the file is written. Reads and writes of records never wait for this lock.
+    /// The contents of the key file. The lock is held while the file is written. Reads and writes of records never wait for this lock.
     kept: Mutex<KeyringState>,
     ready: RwLock<LoadedKeys>,
     /// This process's nonce prefix, and the counter that follows it. Random nonces would cost more than the encryption.
@@ -64,7 +64,8 @@ pub(super) struct LoadedKeys {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rotation {
     All,
-    /// The keyspace's key, and also the key for all other records, because the conflict log holds the keyspace's values too.
+    /// The keyspace's key, and also the key for all other records. That second key encrypts the log of write conflicts, which holds values
+    /// of the keyspace too.
     Keyspace(KeyspaceId),
     /// Turns encryption off for new records.
     Plain,
@@ -114,7 +115,7 @@ impl LoadedKeys {
         self.all.get(id).map(|(cipher, _)| (*id, cipher))
     }
 
-    /// Returns the key with this ID, and marks it as in use.
+    /// Returns the key with this ID, and marks it as in use, so that `Keyring::drop_unused` keeps it.
     pub(super) fn reading(&self, id: u32) -> Option<&Cipher> {
         let (cipher, is_named) = self.all.get(&id)?;
         is_named.store(true, Ordering::Relaxed);
@@ -172,7 +173,7 @@ impl Keyring {
     }
 
     /// Sets the number of keyspaces, and creates keys for the new keyspaces. Until a keyspace has its own key, its records use the key for
-    /// all other records. Blocks.
+    /// all other records. Blocks while the key file is written.
     pub(crate) fn cover(&self, keyspaces: usize) -> Result<(), StoreError> {
         self.keyspaces
             .fetch_max(keyspaces as u16, Ordering::Relaxed);
@@ -203,7 +204,7 @@ impl Keyring {
         }
     }
 
-    /// Switches to new data keys, and has the provider rewrap all keys with its current key. Blocks.
+    /// Switches to new data keys, and has the provider rewrap all keys with its current key. Blocks on the provider and the disk.
     pub(crate) fn rotate(&self, rotation: Rotation) -> Result<(), StoreError> {
         let key = FileKey::fresh(&self.provider)?;
         let mut kept = self.kept();
@@ -304,7 +305,7 @@ impl Keyring {
     }
 
     fn kept(&self) -> MutexGuard<'_, KeyringState> {
-        // After a panic in another thread, the state still matches the file.
+        // Lock poisoning is ignored, because the state still matches the key file after a panic in another thread.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,7 +11,7 @@ use hansa_consistency::port::Family;
 use super::StoreError;
 use super::raw::{RawBatch, RawStore, RawView, Visit};
 
-/// A snapshot shares the maps. The next batch copies the maps that it changes.
+/// One map for each column family. The maps are copy-on-write: a snapshot shares them, and the next batch copies the maps that it changes.
 type Maps = [Arc<BTreeMap<Bytes, Bytes>>; Family::ALL.len()];
 
 /// Maps behind a lock. Synced data lasts only as long as the process.

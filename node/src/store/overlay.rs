@@ -1,4 +1,5 @@
-//! The core's view of the store: the stored records, with the writes that are not yet durable laid over them.
+//! The store as the *core*, the replication state machine, sees it: the stored records, with the writes that are not yet durable laid over
+//! them.
 //!
 //! The *driver* runs the core on one event at a time, called a *step*. It commits the writes of consecutive steps together, as a *group*,
 //! and fills the next group while the previous group is being synced. The core must see every earlier write, durable or not, but a reply
@@ -23,9 +24,9 @@ use super::{StoreError, View};
 
 /// The [`Reader`] for one step: `store` with the `pending` writes laid over it.
 ///
-/// The core's reader can only report damage, so the core sees a failure of the system or the engine as [`Damaged`]. The caller must
-/// check [`Overlay::take_failure`] after each step, and discard the step's effects if there was such a failure. Damage stops the
-/// node from voting, but other failures must not.
+/// The only error that this trait can return is [`Damaged`], so the core also sees a failure of the operating system or the engine as
+/// damage. The caller must check [`Overlay::take_failure`] after each step, and discard the step's effects if there was such a failure. The
+/// core reacts to damage by no longer voting, which would be wrong for other failures.
 pub struct Overlay<'a> {
     store: &'a dyn View,
     pending: &'a Pending,

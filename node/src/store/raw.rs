@@ -1,4 +1,5 @@
-//! The interface of an engine adapter, which stores raw bytes. `store/checked.rs` adds limits, checksums and poisoning.
+//! The interface of an engine adapter, which stores raw bytes. `store/checked.rs` adds size limits and checksums. It also *poisons* the
+//! store after a failed write, so that all later writes are rejected.
 
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -97,7 +98,7 @@ pub(super) trait RawView: Send + Sync {
     /// The bytes under `key`. The result does not keep a much larger buffer alive.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Visits the pairs of one point in time, in the given order. `visit` may call the store.
+    /// Visits the keys and values in a range, in the given order, as they were at one point in time. `visit` may call the store.
     fn scan(
         &self,
         family: Family,

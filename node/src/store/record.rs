@@ -26,7 +26,8 @@ use crate::mutant::{DiskMutant, DiskRules};
 /// Bytes in front of the payload.
 const HEAD: usize = 9;
 
-/// The flag in the first byte of an encrypted record. A version without encryption sees it as a newer format.
+/// The flag in the first byte of an encrypted record. A version of Hansa that predates encryption reports such a record as having a newer
+/// format.
 const ENCRYPTED: u8 = 0x80;
 
 /// The bytes that encryption adds to a record.
@@ -99,7 +100,8 @@ pub(super) fn summed(family: Family, key: &[u8], mut record: Vec<u8>) -> Bytes {
     record.into()
 }
 
-/// Re-encodes a stored record with the current keys. Returns `None` if it is up to date or unreadable. A later read reports the damage.
+/// Re-encodes a stored record with the current keys. Returns `None` if the record already uses the current key, or if it is unreadable. An
+/// unreadable record stays as it is, so a later read reports the error.
 pub(super) fn rewrap(keys: &Keyring, family: Family, key: &[u8], record: &[u8]) -> Option<Bytes> {
     let (&[first, ..], rest) = record.split_first_chunk::<HEAD>()?;
     let under = rest.first_chunk().filter(|_| first & ENCRYPTED != 0);
@@ -212,7 +214,7 @@ mod tests {
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn a_flipped_bit_is_served_if_the_checksum_is_ignored() {
+    fn injected_bug_that_ignores_the_checksum_serves_a_flipped_bit() {
         let mut record = wrap(None, FORMAT, Family::Data, b"key", b"some payload").to_vec();
         record[HEAD] ^= 1;
         let read = || unwrap(None, Family::Data, b"key", record.clone().into());

@@ -1,8 +1,7 @@
 //! The sequence file, which detects a store that has lost its newest writes.
 //!
-//! The *store sequence* is a counter in the store that increases as the node writes. This file holds a copy, which is
-//! durable before any vote that depends on it leaves the node. A store whose counter is lower than the copy has been
-//! truncated.
+//! The *store sequence* is a counter in the store that increases as the node writes. This file holds a copy, which is made durable before
+//! the node sends a consensus vote that depends on those writes. A store whose counter is lower than the copy has been truncated.
 //!
 //! The file has two slots of one disk block each, which are written alternately. If a crash tears a write, the other
 //! slot still holds the previous number.

@@ -34,9 +34,9 @@ use self::snapshot::{Overwritten, SledView};
 use super::raw::{RawBatch, RawStore, RawView, Visit, guarded};
 use super::{Engine, Options, StoreError};
 
-/// The engine's largest segment size. A tree node stays out of `blobs/` while it is below a quarter of this, 4 MiB. A leaf splits
-/// above 16 items and merges below 4, so it holds at most 20 items of 13 + 7 KiB, or 400 KiB. An inner node splits above 256 keys
-/// of at most 13 KiB, or 3.3 MiB.
+/// The engine's largest segment size. A tree node stays out of `blobs/` while it is below a quarter of this, 4 MiB. Both kinds of tree
+/// nodes stay below that limit. A leaf splits above 16 items and merges below 4, so it holds at most 20 items, each with a key of 13 KiB
+/// and a chunk of 7 KiB: 400 KiB in total. An inner node splits above 256 keys of at most 13 KiB each: 3.3 MiB in total.
 const SEGMENT_BYTES: usize = 16 << 20;
 
 /// The maximum size of a chunk, and of a value in a single item, in bytes. With a short key, an item stays below 8 KiB.
@@ -182,8 +182,8 @@ impl SledState {
         })
     }
 
-    /// Blocks batches while the guard lives. Lock poisoning is ignored, because only the engine can panic under the lock, and that
-    /// already poisons the store.
+    /// Blocks batches while the guard lives. Lock poisoning is ignored, because only the engine can panic under the lock, and such a panic
+    /// already makes the store reject writes.
     fn hold(&self) -> RwLockReadGuard<'_, Vec<Weak<Overwritten>>> {
         self.snapshots
             .read()

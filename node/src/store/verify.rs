@@ -1,8 +1,8 @@
 //! Reads records and verifies their checksums before the node serves requests.
 //!
-//! `open/check.rs` decides which records are read at startup, and `scrub.rs` reads all records in the background.
-//! Verification finds damaged records but not missing records, such as a truncated journal tail. The sequence file (`store/sequence.rs`)
-//! detects those losses.
+//! `open/check.rs` decides which records are read at startup, and `scrub.rs` reads all records in the background. Verification finds
+//! damaged records but not missing records, such as a truncated journal tail. `store/sequence.rs` detects those losses, by comparing a
+//! write counter in the store with a copy in a separate file.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -54,7 +54,7 @@ pub struct Counts {
     pub bytes: [u64; Family::ALL.len()],
 }
 
-/// A damaged record. Its key is for repairing the record, and must not be logged.
+/// A damaged record. Its key is needed to repair the record, but contains user data and must not be logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Damage {
     /// The damage and its family.

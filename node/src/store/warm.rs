@@ -1,9 +1,9 @@
-//! A cache of the recently read or written rows and acceptor records, in their stored form. It also remembers that a
-//! record is absent.
+//! A cache of the recently read or written rows and of their Paxos acceptor records, in their stored form. It also remembers that a record
+//! is absent.
 //!
-//! The driver (`driver.rs`), which runs the core, reads these records without calling the engine, so a request for them never waits for the
-//! disk. The cache also saves CPU time. Every write first reads its row, on every node. In the engine's tables, that read follows about
-//! twenty pointers, most of which miss the CPU cache.
+//! The thread that runs the replication state machine (`driver.rs`) reads these records without calling the engine, so a request for them
+//! never waits for the disk. The cache also saves CPU time. Every write first reads its row, on every node. Without the cache, that read
+//! goes to the engine and follows about twenty pointers, most of which miss the CPU cache.
 //!
 //! The cache has two generations. A record that is used goes into the young generation. When the young generation is
 //! full, it replaces the old generation, which evicts the records that were not used since the previous replacement.
@@ -99,7 +99,8 @@ impl Warm {
 
     fn rotate_if_full(&mut self) {
         if self.bytes > WARM_ROWS_BYTES_MAX / 2 {
-            // The next generation will probably have as many records, so its tables do not have to grow.
+            // Give the new generation the capacity of the current one. It will probably get as many records, so its tables will not have to
+            // grow.
             let next = self
                 .young
                 .each_ref()

@@ -1,4 +1,7 @@
-//! Converts a page of changes that one node sends to another node of its region.
+//! Converts a page of a change stream, which one node sends to another node of its region, to and from protobuf.
+//!
+//! A cursor in the stream includes a *rebalancing stage*: the newest step of a shard migration that was known to a node that served the
+//! stream.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use super::envelope::{Read, node, row, small, stored};
 use super::forward::{found_from, found_to};
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// A page of changes, and how current it is.
+/// A page of changes, with the staleness of the data from which it was read.
 #[derive(Debug)]
 pub(crate) struct ServedPage {
     pub(crate) page: Page,

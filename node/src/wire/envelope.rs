@@ -1,4 +1,4 @@
-//! Converts the core's peer messages to and from protobuf, field by field.
+//! Converts the messages that nodes exchange between the types of the *core* (the crate `hansa-consistency`) and protobuf, field by field.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ pub(super) fn row(bytes: Bytes) -> Read<Row> {
     need(Row::from_bytes(detach(&bytes)), "row")
 }
 
-/// Encodes a message for a link.
+/// Encodes a message that is to be sent to a peer.
 pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
     let mut message = body_to(envelope.message);
     if let Some(Body::Heartbeat(heartbeat)) = &mut message {
@@ -65,7 +65,7 @@ pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
     }
 }
 
-/// Decodes a message that arrived on a link.
+/// Decodes a message that arrived from a peer.
 ///
 /// # Errors
 /// [`WireError`] if a field is missing or malformed.
@@ -121,9 +121,8 @@ fn place_from(place: v1::Place) -> Place {
     }
 }
 
-/// Encodes the body through a chain of functions, each of which handles one family of messages and passes
-/// on the rest. `None` would mean a kind without a wire format, which peers reject. The tests cover all
-/// kinds.
+/// Encodes the body through a chain of functions, each of which handles one family of messages and passes on the rest. Returns `None` if no
+/// function handles the message, in which case the peer rejects the envelope. The tests check that this happens for no kind of message.
 fn body_to(message: Message) -> Option<Body> {
     Some(match message {
         Message::Heartbeat(heartbeat) => Body::Heartbeat(heartbeat_to(heartbeat)),

@@ -1,4 +1,5 @@
-//! Converts the messages with which a node that lost its votes recovers them from other voters.
+//! Protobuf conversions for the recovery of votes. A node that has lost its Paxos promises and accepted values, for example with its disk,
+//! uses these messages to fetch them from the other voters.
 
 use std::sync::Arc;
 

@@ -47,14 +47,15 @@ pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
     }
 }
 
-/// Whether the attempt number comes from the client, as opposed to being `UNSAID`. That is always the case on the `Pipe` stream, where a
-/// missing number means a first attempt.
+/// Whether the attempt number comes from the client, as opposed to being `UNSAID`. That is always the case on `Pipe`, the gRPC stream that
+/// carries many requests, because there a missing number means a first attempt.
 pub(crate) fn is_said(id: &v1::RequestId) -> bool {
     id.attempt != UNSAID
 }
 
-/// Whether an ID was issued after a given time, by the clock of the issuing node. `since` is that time plus the maximum clock skew, as
-/// [`DefaultLevels::since`](crate::defaults::DefaultLevels::since) returns it. The comparison cancels that margin.
+/// Whether an ID was issued after a given time, by the clock of the issuing node. `since` is that time plus the maximum clock skew, which
+/// is the form in which [`DefaultLevels::since`](crate::defaults::DefaultLevels::since) returns it. The same skew is therefore added to the
+/// ID's time before the two are compared.
 pub(crate) fn is_after(id: &v1::RequestId, since: Hlc) -> bool {
     Hlc(id.issued_hlc).plus_ms(CLOCKS_APART_MAX_MS + 1) > since
 }

@@ -1,5 +1,7 @@
 //! Tests of the conversions between protobuf messages and the core's types. `wire/tests/every_field.rs` checks that
 //! peer messages lose no field.
+//!
+//! The *core* is the crate that implements replication. A *receipt* is the part of a reply that reports how the request was served.
 
 mod every_field;
 
@@ -285,7 +287,7 @@ fn number(message: &Message) -> usize {
 
 const KINDS: usize = 38;
 
-/// A request for a shard's change history, decoded from the form in which version 0.2.0 sends it.
+/// A request for the log entries that a shard retains for change streams, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
     let mut request = hansa_consistency::codec::Encoder::record();
     request.number(3);
@@ -1110,7 +1112,8 @@ fn rows_are_checked_against_the_keyspace() {
             .field,
         "value"
     );
-    // Peer messages carry states in their stored form, so a change of that form also changes the wire format.
+    // Check the format byte of an encoded row state. Peer messages carry row states in their on-disk encoding, so a new encoding would also
+    // change the wire format.
     assert_eq!(state().to_record()[0], 1);
 }
 

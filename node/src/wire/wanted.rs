@@ -13,7 +13,7 @@ use crate::limits::{STALENESS_MAX_MS, WISHES_MAX};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Wish {
     pub(crate) level: Level,
-    /// The staleness bound. As in the core's request, level bounded is represented as level eventual with a bound.
+    /// The staleness bound. `Level` has no variant for level bounded, which is represented as level eventual with a bound.
     pub(crate) max_staleness: Option<Duration>,
     /// How long to wait for this preference. `None` means until the request's deadline.
     pub(crate) within: Option<Duration>,

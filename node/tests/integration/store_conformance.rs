@@ -34,7 +34,7 @@ macro_rules! conformance {
             }
 
             #[test]
-            fn forgetting_a_range_keeps_all_other_records() {
+            fn store_forget_drops_no_record_outside_its_range() {
                 cases::forgotten(&cases::Bench::new($engine));
             }
 
@@ -132,7 +132,7 @@ durability! {
     sled_on_disk: Engine::Sled;
 }
 
-/// Only for `fjall`, because `sled` does not free dropped log entries.
+/// This case runs only on `fjall`, because `sled` keeps the records that `Store::forget` allows it to drop.
 #[test]
 fn fjall_frees_the_space_of_dropped_log_entries() {
     cases::space_of_logs();

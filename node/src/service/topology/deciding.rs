@@ -1,5 +1,8 @@
 //! Proposes a configuration change to the core and waits for the next version. A node proposes one change at a time,
 //! and waits at most [`APPLY_WITHIN`].
+//!
+//! The *configuration* is the versioned cluster metadata, such as the topology, that all nodes agree on. The *core* (the crate
+//! `hansa-consistency`) runs the consensus on each version.
 
 use std::sync::Arc;
 
@@ -23,7 +26,7 @@ pub(crate) struct ChangeTurn<'a> {
 }
 
 impl ChangeTurn<'_> {
-    /// The version that is in effect on the node.
+    /// The configuration that is in effect on this node.
     pub(crate) fn newest(&self) -> Option<Arc<Configuration>> {
         self.edge.configuration()
     }
@@ -54,18 +57,19 @@ impl ChangeTurn<'_> {
 }
 
 impl Edge {
-    /// The version that is in effect on this node, or `None` before the first version.
+    /// The configuration that is in effect on this node, or `None` if the node has none yet.
     pub(crate) fn configuration(&self) -> Option<Arc<Configuration>> {
         self.topology.configuration.borrow().clone()
     }
 
-    /// Applies a newer version, whose topology has already been published.
+    /// Puts a newer configuration into effect on this node, including its default consistency levels. The caller must already have switched
+    /// the node to that configuration's topology.
     pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
         self.take_decided_levels(&newest).await;
         self.topology.configuration.send_replace(Some(newest));
     }
 
-    /// Waits until the changes that this node received earlier have finished.
+    /// Takes the exclusive right to propose changes. Waits until the change requests that this node received earlier have finished.
     pub(super) async fn lock_for_change(&self) -> Result<ChangeTurn<'_>, Failure> {
         let deadline = Instant::now() + APPLY_WITHIN;
         let busy = |_| {
@@ -111,7 +115,8 @@ impl Edge {
         }
     }
 
-    /// Returns a message that names the nodes that keep the cluster at a stored format without configurations.
+    /// Returns the error message for a cluster whose stored format (the version of its on-disk layout) is too old for configuration
+    /// changes. The message names the nodes that have not reported support for the required format.
     fn not_upgraded(&self, names: &Names) -> String {
         let greeting = self.greeting();
         let reads = |node| greeting.iter().any(|it| it.reads(node, FORMAT_CONFIGURED));

@@ -1,5 +1,7 @@
-//! `Admin.SetDefaultLevel`: stores the keyspaces' default consistency levels in the cluster configuration, and applies them. Until the
-//! cluster has a configuration, the levels are stored in a strong register instead (`format1.rs`).
+//! `Admin.SetDefaultLevel`: stores the keyspaces' default consistency levels in the cluster configuration, and applies them. The
+//! *configuration* is the versioned metadata that all nodes agree on. A cluster has none until all nodes read version 2 of the on-disk
+//! format (*stored format 2*). Until then, the levels are stored in a *register* instead: one row that is written at level strong
+//! (`format1.rs`).
 
 use std::sync::Arc;
 
@@ -98,8 +100,8 @@ impl Edge {
         }
     }
 
-    /// Ensures that the configuration contains the newest default levels, until the future is dropped. As a side effect, the node
-    /// with the lowest number creates the first configuration as soon as all nodes read stored format 2.
+    /// Periodically stores the default levels in the configuration if it lacks them or has older ones than this node. Runs until the future
+    /// is dropped. As a side effect, the node with the lowest ID creates the first configuration as soon as all nodes read stored format 2.
     pub async fn keep_default_levels(self: Arc<Edge>) {
         loop {
             tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;

@@ -104,7 +104,8 @@ impl Edge {
     }
 }
 
-/// Whether each keyspace that is not purged keeps a majority of the regions that vote on it.
+/// Whether every keyspace would still have a majority of its voting regions without `region` and the regions that are already evicted.
+/// Keyspaces without regions are skipped, because they have been dropped and their data has been deleted.
 fn leaves_majorities(topology: &Topology, status: &Status, region: RegionId) -> bool {
     let is_evicted = |it: &RegionId| {
         status

@@ -1,5 +1,6 @@
-//! Default levels in a cluster that has no configuration yet. They are stored in a strong register, where nodes of
-//! stored format 1 read them.
+//! The keyspaces' default consistency levels in a cluster that has no *configuration*, the versioned metadata that all nodes agree on.
+//! Version 1 of the on-disk format has no configuration, so nodes of that version keep the levels in a *register*: one row that is written
+//! at level strong.
 
 use std::io;
 use std::sync::Arc;

@@ -150,8 +150,8 @@ impl Edge {
             self.names(),
             request.node.as_ref().map_or("", |it| &it.name),
         );
-        // A removed node cannot rejoin on its certificate alone, because raising a region's node count would then add it again. An
-        // operator must add it by name.
+        // A node's own certificate normally authorizes its request to join, but not if the node has been removed. Otherwise the removed
+        // node would be listed as waiting, and raising its region's node count would add it again. An operator must add it by name.
         let has_left = names.node(name).is_some_and(|it| !names.takes_part(it));
         let may_be_denied = self.access().version().is_none() || self.access().denies(shown);
         if !shown.proves_node(name, names.cluster_id()) || has_left || may_be_denied {
@@ -167,7 +167,7 @@ impl Edge {
             .hear(&names, asking(request, Instant::now())?)
     }
 
-    /// The nodes that can be selected when a topology gives a node count for a region.
+    /// The running and waiting nodes. If a topology gives only a node count for a region, the region's nodes are chosen from these.
     pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> NodePool {
         let (joining, mut zones) = self.topology.joining.by_region(names, Instant::now());
         zones.extend(names.decided().zones.clone());

@@ -1,5 +1,8 @@
 //! Computes the next topology from the current topology and an operator's request. Rejects changes that a running
 //! cluster does not support.
+//!
+//! Stored data identifies regions, nodes and keyspaces by *numbers*, which a change must preserve. A *dropped* keyspace is no longer in the
+//! topology, but keeps its data until it is *purged*. The data of a *restricted* keyspace must stay in that keyspace's regions.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +18,8 @@ use super::numbers::Reuse;
 use crate::limits::{KEYSPACES_MAX, NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
-/// The fields that a running cluster can change. `not_made` leaves them out of its list of unsupported changes.
+/// The fields that a running cluster can change. The function `not_made` builds the error that lists unsupported changes, and leaves these
+/// fields out.
 const CHANGING: [&str; 9] = [
     "regions",
     "read_only",
@@ -63,7 +67,8 @@ impl TopologySpec {
     /// Applies `wanted`, and returns the next topology and the differences. The epoch increases if anything differs.
     ///
     /// # Errors
-    /// [`ChangeRefused`] if the stored data could not be migrated, or would be less protected.
+    /// [`ChangeRefused`] if the stored data could not be migrated to the new topology, or if the change would weaken a residency
+    /// restriction or encryption.
     pub fn followed_by(
         &self,
         wanted: &TopologySpec,
@@ -195,7 +200,7 @@ impl ChangeRefused {
         ChangeRefused(why)
     }
 
-    /// Converts the core's error to a message that uses the names in the requested topology.
+    /// Converts the reason why the rebalancing rules rejected a change to a message that uses the names in the requested topology.
     pub(crate) fn of_move(refused: MoveRefused, next: &Names) -> ChangeRefused {
         ChangeRefused(match refused {
             MoveRefused::Unrelated => "a node cannot move to another region; remove the node, and add a node with a \
@@ -253,8 +258,9 @@ fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefuse
 
 /// Checks the time to live of counter, set and map keyspaces.
 ///
-/// The time to live cannot be removed. An increment without a time to live has no timestamp, so it cannot show which earlier increments had
-/// expired. The counter would then count expired increments that the writer of the new increment had not seen.
+/// The time to live cannot be removed. In a counter, for example, an increment without a time to live has no timestamp, so replicas cannot
+/// determine which earlier increments had expired when it was written. The total would then include expired increments that the writer of
+/// the new increment had not seen.
 fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
     for (id, it) in new.named_keyspaces() {
         let [before, after] = [old, new].map(|names| names.is_expiring(id));
@@ -354,7 +360,7 @@ mod tests {
         TopologySpec::from_text(Path::new("t"), text).unwrap()
     }
 
-    /// Applies `--set` values, and returns the new epoch and the changes, or the error.
+    /// Applies these `--set` overrides to `FILE`, and returns the new epoch and the changes, or the error.
     fn applied(set: &str) -> String {
         let (running, set): (_, Vec<String>) =
             (read(FILE), set.split(' ').map(str::to_owned).collect());
@@ -439,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_bounded_in_shards_and_bytes() {
+    fn change_is_rejected_if_it_adds_too_many_shards_or_makes_the_topology_too_large() {
         let keyspaces = |count: usize| {
             let one = |n| format!("keyspaces.n{n}.type=set keyspaces.n{n}.shards=4096");
             applied(&(0..count).map(one).collect::<Vec<_>>().join(" "))

@@ -27,11 +27,12 @@ pub enum Procedure {
     Nothing,
     /// The change can be applied while the cluster is running.
     Apply,
-    /// Nodes with the old and the new file can work together.
+    /// The nodes can be restarted one at a time, because nodes with the old and the new topology file can work together.
     RollingRestart,
-    /// Nodes with the old and the new file reject each other, but the stored data fits both files.
+    /// All nodes must be restarted together, because nodes with the old and the new topology file reject each other. The stored data stays
+    /// usable.
     Restart,
-    /// Stored data does not fit the new file.
+    /// A new cluster is needed, because the stored data cannot be used with the new topology file.
     NewCluster,
 }
 
@@ -283,7 +284,7 @@ mod tests {
     ];
 
     #[test]
-    fn stored_data_does_not_fit_a_file_without_the_ttl_of_a_set() {
+    fn adding_a_ttl_to_a_set_needs_a_restart_and_removing_it_needs_a_new_cluster() {
         let [without, with] = [NEW, r#"{ name = "n", type = "set", ttl = "1h" },"#]
             .map(|it| TopologySpec::from_text("t".as_ref(), &FILE.replace("#last", it)).unwrap());
         assert_eq!(without.procedure_to(&with).unwrap(), Restart);

@@ -58,8 +58,8 @@ impl Dropped {
         all.filter_map(|it| Some((&*it.settings.name, it.kept_until_ms?)))
     }
 
-    /// Inserts the dropped keyspaces into a topology, so that each keyspace's position is its number. A purged keyspace has no
-    /// regions, and gets a name that is not valid in a file.
+    /// Inserts the dropped keyspaces into a topology, so that each keyspace's position is its number. A purged keyspace has no regions, and
+    /// gets a name that is not valid in a file, so that a new keyspace can use its old name.
     pub(super) fn among(&self, named: &TopologySpec) -> TopologySpec {
         let mut all = named.clone();
         for it in &self.0 {
@@ -72,7 +72,8 @@ impl Dropped {
                 settings.name += &format!("#{}", it.number);
                 settings.regions.clear();
             }
-            // If all voting regions have left, the read-only regions become voters.
+            // Keep the keyspace's read-only regions read-only as long as it has a voting region. If all its voting regions have left the
+            // cluster, the read-only regions become voters.
             let is_voted_on = settings
                 .regions
                 .iter()
@@ -173,8 +174,9 @@ impl Dropped {
     }
 }
 
-/// Checks that a dropped keyspace can be restored. The new settings must fit its rows, and protect them as well as before. The keyspace
-/// cannot gain a part, because the part would hide the stored rows whose keys start with its prefix.
+/// Checks that a dropped keyspace can be restored. The new settings must have the same type, shard count and encryption, and must not lift
+/// a residency restriction. The keyspace cannot gain a *part*, a separate keyspace that stores its keys with a given prefix, because the
+/// part would hide the existing rows with that prefix.
 fn check_restorable(
     was: &KeyspaceSettings,
     protected: &Protection,
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_is_not_skipped_because_its_name_was_purged_before() {
+    fn purge_applies_to_the_newest_keyspace_of_a_name_that_was_purged_before() {
         let purged = apply(&file().names().unwrap(), "keyspaces.carts=none", "carts").unwrap();
         let second = apply(&purged, BACK, "").unwrap();
         let dropped = apply(&second, "keyspaces.carts=none", "").unwrap();

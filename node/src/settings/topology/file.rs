@@ -27,7 +27,8 @@ use crate::settings::{
 pub struct TopologySpec {
     /// The regions, nodes and keyspaces.
     pub topology: TopologySettings,
-    /// The protection settings of the keyspaces: residency, parts, encryption and read-only regions.
+    /// The protection settings of the keyspaces: data residency, encryption, read-only regions, and `part_of`, which stores a key prefix in
+    /// a separate keyspace.
     pub protections: Protections,
     /// The regions that vote but do not serve clients: `serves = false`.
     pub witnesses: BTreeSet<String>,
@@ -295,7 +296,7 @@ impl TopologySpec {
         problems
     }
 
-    /// The protection of a keyspace, or the default if it has none.
+    /// A keyspace's settings for residency, `part_of`, encryption and read-only regions, or the defaults if it has none of them.
     pub(super) fn protection(&self, keyspace: &str) -> Protection {
         self.protections.get(keyspace).cloned().unwrap_or_default()
     }
@@ -414,7 +415,8 @@ impl KeyspaceFile {
             _ => None,
         });
         let protection = Protection {
-            // A `keys` keyspace is always restricted, so stating that explicitly must not change the topology.
+            // Ignore `residency` for a keyspace of type `keys`. Such a keyspace is always restricted to its regions, so a file that says so
+            // explicitly must give the same topology as a file that does not.
             restricted: self.residency.is_some() && self.value_type != KEYS_TYPE,
             part_of: self.part_of.clone(),
             prefix: self.prefix.clone().unwrap_or_default(),
@@ -453,7 +455,8 @@ impl KeyspaceFile {
     }
 }
 
-// The next two impls are not derived: with `untagged`, an error inside a node or a role would have no line and no field.
+// The next two impls are not derived: with `#[serde(untagged)]`, an error inside a `NodeEntry` or a `Role` would be reported without its
+// line and field.
 
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Nodes, D::Error> {

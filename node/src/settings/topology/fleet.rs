@@ -10,7 +10,7 @@ use crate::settings::{
 const LIST_THEM: &str = "list the nodes, or start the node with `--join URL`";
 const START_MORE: &str = "start more nodes with `hansa serve --join URL --region REGION`";
 
-/// The candidates for regions that give only a node count. The default has no nodes, and rejects every count.
+/// The candidates for regions that give only a node count. `Fleet::default()` has no nodes, and rejects every count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fleet {
     /// The nodes of the running topology.
@@ -27,7 +27,7 @@ pub struct Fleet {
 pub struct NodePool {
     /// The running nodes and the nodes that wait to join.
     pub fleet: Fleet,
-    /// The zones of those nodes.
+    /// The zones of the nodes in `fleet`.
     pub zones: Zones,
 }
 
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_node_leaves_first_and_a_wrong_name_is_rejected() {
+    fn node_named_in_leave_is_removed_first_and_an_unknown_name_is_rejected() {
         let left = |leaving: &str, count: usize| {
             let fleet = Fleet {
                 running: region(&["us-1", "us-2", "us-3"]),

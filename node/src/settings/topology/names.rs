@@ -1,4 +1,9 @@
-//! Maps between the names that operators and clients use and the numbers that the core uses.
+//! Maps between the names that operators and clients use and the numbers that identify regions, nodes and keyspaces in stored data and in
+//! the *core*, the crate that implements replication.
+//!
+//! The topology comes from the node's topology file, or from the *configuration*, the versioned metadata that all nodes agree on. A *part*
+//! is a keyspace that stores those keys of a parent keyspace that start with a given prefix. A *data subject* is a partition key whose
+//! values have their own encryption key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -40,7 +45,7 @@ pub struct KeyspaceNames {
     pub default_level: Level,
     /// Whether the keyspace's data must stay in its regions.
     pub restricted: bool,
-    /// Whether the keyspace holds the keys of data subjects. Clients cannot access such a keyspace.
+    /// Whether the keyspace holds the encryption keys of data subjects. Clients cannot access such a keyspace.
     pub holds_keys: bool,
     /// The keyspace that holds the encryption keys for this keyspace's values.
     pub encrypted_by: Option<KeyspaceId>,
@@ -52,7 +57,8 @@ pub struct KeyspaceNames {
     pub parts: Vec<KeyspaceId>,
 }
 
-/// Separates the topology from its [`Numbers`] in the description of a configuration. Valid TOML never contains this character.
+/// Separates the topology's TOML from its [`Numbers`] in the text of `Configuration::description`. Valid TOML never contains this
+/// character.
 const NUMBERS_FOLLOW: char = '\0';
 
 /// The topology by name and by number. The numbers are positions in the file until nodes join or leave.
@@ -163,8 +169,8 @@ impl Names {
         })
     }
 
-    /// Builds the names from a configuration. `own` holds the protections in this node's topology file. A keyspace whose residency is
-    /// restricted there stays restricted, even if the configuration does not restrict it.
+    /// Builds the names from a configuration. `own` holds the keyspace settings from this node's topology file. A keyspace that the file
+    /// restricts to its regions stays restricted, even if the configuration does not restrict it.
     pub(crate) fn configured(
         configuration: &Arc<Configuration>,
         own: &Protections,
@@ -260,7 +266,7 @@ impl Names {
         self.moves()?.under_way.as_ref()
     }
 
-    /// The decided topology with the placement that it had before the current rebalancing.
+    /// The topology that a rollback restores: the current topology with the nodes and replicas that it had before the current rebalancing.
     pub(crate) fn before_move(&self) -> TopologySpec {
         match self.under_way() {
             Some(under_way) => self.numbers().placed_as(&self.decided, &under_way.from),
@@ -268,7 +274,7 @@ impl Names {
         }
     }
 
-    /// Whether a region is a witness, which serves no clients. A region that is leaving keeps its role.
+    /// Whether a region is a witness, which serves no clients. A witness that is being removed from the cluster still counts as one.
     pub(crate) fn is_witness(&self, region: RegionId) -> bool {
         let numbers = self.numbers.as_ref();
         let witnesses = numbers.map_or(&self.described.witnesses, |it| &it.witnesses);
@@ -328,10 +334,10 @@ impl Names {
     }
 
     /// The layout that stored data depends on, as a list of digests. The first covers the regions and nodes in order, and which nodes share
-    /// a zone. Each keyspace then has one digest of its name, type, regions and their roles, replicas, shards, parts and encryption.
+    /// a zone. Each keyspace then has one digest of its name, type, regions, read-only regions, replicas, shards, parts and encryption.
     ///
-    /// Once a node has data, a file may change policies, levels and addresses, and may append keyspaces, but must keep the rest.
-    /// Rebalancing does not change the layout.
+    /// Once a node has data, its topology file must keep these digests. The file may append keyspaces, and may change settings that no
+    /// digest covers, such as default levels and addresses. Rebalancing does not change the layout.
     pub fn layout(&self) -> &[u64] {
         &self.layout
     }
@@ -401,8 +407,8 @@ impl Names {
         numbered.map_or(0, |it| it.joined)
     }
 
-    /// Whether either side of a connection has a node number that, according to the other side, has been reassigned to a newer
-    /// node. This side is node `me`. The other side has the name `peer` in its topology `theirs`.
+    /// Whether one of the two nodes of a connection has been removed and its number given to a newer node, according to the other node's
+    /// topology. The local node is `me`. The remote node is named `peer`, and has the topology `theirs`.
     pub(crate) fn has_superseded_side(&self, me: NodeId, theirs: &Names, peer: &str) -> bool {
         let is_superseded = |node| self.holder(node) > theirs.holder(node);
         theirs.holder(me) > self.holder(me) || theirs.node(peer).is_some_and(is_superseded)
@@ -475,7 +481,7 @@ impl Names {
         self.keyspace_names(id).is_some_and(|it| it.holds_keys)
     }
 
-    /// Whether a region holds keys of data subjects.
+    /// Whether a region stores encryption keys of data subjects.
     pub(crate) fn is_home(&self, region: RegionId) -> bool {
         let mut all = self.keyspaces().iter().zip(&self.topology().keyspaces);
         all.any(|(it, policy)| it.holds_keys && policy.regions.contains(&region))
@@ -506,7 +512,7 @@ impl Names {
             .map_or(whole, |(part, _)| part)
     }
 
-    /// A keyspace by name: its number, its policy and its default level.
+    /// Looks up a keyspace by name, and returns its number, its settings in the core, and its default consistency level.
     pub fn keyspace(&self, name: &str) -> Option<(KeyspaceId, &Keyspace, Level)> {
         let id = *self.keyspace_ids.get(name)?;
         let at = usize::from(id.0);
@@ -527,7 +533,7 @@ fn unreadable(error: serde_json::Error) -> Problem {
 }
 
 /// The system keyspace, which stores the cluster's own settings. It has the regions and replicas of the first keyspace. A topology file
-/// cannot configure it separately, so no digest covers it.
+/// cannot configure it separately, so neither `Names::digest` nor `Names::layout` includes it.
 fn system(first: &Keyspace) -> Keyspace {
     Keyspace {
         value_type: ValueType::Register,
@@ -637,8 +643,8 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
             if let Some(keys) = it.encrypted_by.as_ref().filter(|_| *name == keyspace.name) {
                 out.bytes(keys.as_bytes());
             }
-            // Read-only regions belong to the layout, because they determine the voters. Different voters would not know the values that
-            // were already chosen.
+            // Read-only regions belong to the layout, because they determine the voters. A different set of voters would not know the
+            // values that earlier quorums have accepted.
             for region in it.read_only.iter().filter(|_| *name == keyspace.name) {
                 out.bytes(region.as_bytes());
             }
@@ -675,7 +681,8 @@ fn digest(described: &TopologySpec) -> u128 {
         out.bytes(keyspace.default_level.as_bytes());
         out.bytes(keyspace.mixing.as_bytes());
     }
-    // These fields come last, so that a topology without them has the same digest as in older versions.
+    // Hash the optional settings below last, and only if they are set, so that a topology without them has the same digest as in older
+    // versions of Hansa.
     for (at, keyspace) in settings.keyspaces.iter().enumerate() {
         if let Some(ttl) = keyspace.ttl.as_deref().and_then(ttl_from) {
             out.number(at as u64);

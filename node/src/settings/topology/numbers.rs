@@ -1,17 +1,17 @@
 //! The numbers that identify regions and nodes in stored data.
 //!
-//! The numbers start as the positions in the first topology file. Once nodes have been added or removed, the
-//! configuration lists the numbers explicitly. A region that returns gets its former number.
+//! The numbers start as the positions in the first topology file. Once nodes have been added or removed, the *configuration*, the versioned
+//! metadata that all nodes agree on, lists the numbers explicitly. A region that returns gets its former number.
 //!
-//! From stored format 3 on, a new node can get the number of a removed node, so the list does not grow with the number of joins. To the
-//! other nodes, the new node looks like a former replica that receives shards again. These conditions make the reuse safe, and
-//! `numbers/tests.rs` tests it:
+//! From version 3 of the on-disk format (*format 3*) on, a new node can get the number of a removed node, so the list does not grow with
+//! the number of joins. To the other nodes, the new node looks like a former replica that receives shards again. These conditions make the
+//! reuse safe, and `numbers/tests.rs` tests it:
 //!
 //! - The number stays in its region, because rows and logs derive a write's region from the node number.
-//! - The former node handed over all its writes. The number of a force-removed node is never reused, because the ends
-//!   of its logs are unknown.
+//! - The former node handed over all its writes. The number of a *force-removed* node, which was removed without such a handover, is never
+//!   reused, because it is unknown where its replication logs end.
 //! - Every member knows a configuration without the former node, so no member confuses the two nodes.
-//! - The list records when each node joined, and the handshake rejects a node whose number has a later holder.
+//! - The list records when each node joined, and the handshake rejects a node whose number has since been given to a newer node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +25,12 @@ use super::zones::Zones;
 use crate::limits::NODES_MAX;
 use crate::settings::{Names, NodeSettings, RegionSettings, TopologySpec};
 
-/// Numbers are reused only once the list has this many nodes. Reuse is delayed because the conflict log and change streams can show the
-/// name of a removed node only until its number is reused. The numbers above this limit stay available for regions that have none to reuse.
+/// Numbers are reused only once the list has this many nodes. Reuse is delayed because change streams and the log of write conflicts can
+/// show the name of a removed node only until its number is reused. The numbers above this limit stay available for regions that have none
+/// to reuse.
 const NODES_BEFORE_REUSE: usize = 256;
 
-/// The status warns when a region has fewer numbers left than this.
+/// The node's status shows a warning when fewer numbers than this are left for new nodes of a region.
 const WARN_BELOW: usize = 128;
 
 /// Replaces [`WARN_BELOW`] before format 3. The threshold is higher, because every join then uses up a number and an upgrade takes time.
@@ -53,7 +54,7 @@ enum Release {
     /// The node is a member, or left before format 3.
     #[default]
     Unrecorded,
-    /// The node is handing over its data, or has done so since the last change.
+    /// The node was handing over its data at the last topology change. It may have finished since.
     Leaving,
     /// The node has not been a member since this configuration version.
     Since(u64),
@@ -75,7 +76,7 @@ pub(crate) struct Numbers {
     /// The dropped keyspaces. The other keyspaces take the remaining numbers, in the order of the topology.
     #[serde(default, skip_serializing_if = "Dropped::is_empty")]
     pub(super) dropped: Dropped,
-    /// The regions that were witnesses in the last topology that listed them.
+    /// The regions that were witnesses (voters that serve no clients) in the last topology that listed them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) witnesses: BTreeSet<String>,
     /// The zones before the current rebalancing, which a rollback restores. Meaningless if no rebalancing is in progress.
@@ -237,8 +238,8 @@ impl Numbers {
         let mut placed = file.clone();
         placed.topology.regions = earlier.regions.iter().filter_map(region).collect();
         placed.zones.clone_from(&self.previous_zones);
-        // Only a witness may have fewer nodes than one of its keyspaces has replicas. Such a region was therefore a witness in `earlier`,
-        // even if it is not a witness after the change.
+        // `earlier` does not record which regions were witnesses (voters that serve no clients). But only a witness may have fewer nodes
+        // than a keyspace's replication factor, so such a region was a witness, even if the change being undone made it an ordinary region.
         let was_small = |(region, nodes): (&RegionId, &Vec<NodeId>)| {
             let mut held = earlier
                 .keyspaces
@@ -269,10 +270,11 @@ impl Numbers {
 }
 
 impl Names {
-    /// The node that a retry names as the receiver of its first attempt.
+    /// Looks up the node that received the first attempt of a request, by the name that the client's retry gives.
     ///
-    /// The name of a removed node is forgotten when its number is reused. Rejecting the retry as invalid would tell the client that
-    /// nothing was applied. An unknown name therefore gets a number that no node has, which the core treats like an unreachable node.
+    /// The name of a removed node is forgotten when its number is reused. Rejecting the retry as invalid would tell the client that nothing
+    /// was applied, although the first attempt may have been. Once numbers can be reused, an unknown name therefore gets a number that no
+    /// node has, which is treated like an unreachable node.
     pub(crate) fn first_node_of_retry(&self, name: &str) -> Option<NodeId> {
         let may_be_forgotten = !name.is_empty() && self.nodes().len() >= NODES_BEFORE_REUSE;
         self.node(name)

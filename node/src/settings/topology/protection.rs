@@ -1,5 +1,7 @@
-//! The topology settings that protect a keyspace: residency, parts, read-only regions and encryption per data subject.
-//! The core sees a part as an ordinary keyspace, and the subjects' keys as registers.
+//! The topology settings that protect a keyspace: residency, parts, read-only regions and encryption per data subject. A *part* is a
+//! keyspace that stores those keys of a parent keyspace that start with a given prefix. A *data subject* is a partition key whose values
+//! have their own encryption key, so that they can be erased together. The replication code treats a part as an ordinary keyspace, and the
+//! encryption keys as ordinary values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +10,7 @@ use hansa_consistency::limits::KEY_BYTES_MAX;
 use super::{KeyspaceSettings, TopologySettings};
 use crate::settings::problem::Problem;
 
-/// The type of a keyspace that holds a key for each data subject.
+/// The type of a keyspace that holds an encryption key for each data subject.
 pub const KEYS_TYPE: &str = hansa_backup::selection::KEYS_TYPE;
 
 /// The protections by keyspace name. Keyspaces without any protection are omitted.
@@ -121,7 +123,7 @@ fn of_part(
             "use the same value in both keyspaces",
         ));
     }
-    // Clients address the parent keyspace, so all its keys must behave the same.
+    // A part must match its parent in these settings. Clients name only the parent keyspace, and expect all its keys to behave the same.
     let alike = [
         ("type", &part.value_type, &whole.value_type),
         ("mixing", &part.mixing, &whole.mixing),

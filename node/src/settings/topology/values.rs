@@ -23,7 +23,8 @@ impl NodePool {
     /// Like [`TopologySpec::with_values`], but an override can also set the node count of a region.
     ///
     /// # Errors
-    /// The errors of that method. Also fails if too few nodes wait to join, or if a node that was named to leave would stay.
+    /// The errors of `TopologySpec::with_values`. Also fails if too few nodes wait to join, or if a node that was named to leave would
+    /// stay.
     pub fn with_values(
         &self,
         topology: &TopologySpec,
@@ -114,7 +115,8 @@ fn unreadable(error: impl ToString) -> Problem {
     Problem::new("", error.to_string(), "check the values passed to --set")
 }
 
-/// Splits an assignment into kind, name, field and value. Only the name can contain dots in the path.
+/// Splits an assignment into kind, name, field and value. The path has the form `KIND.NAME.FIELD`, and only the name may contain further
+/// dots.
 fn parts(assignment: &str) -> Option<(&str, &str, &str, &str)> {
     let (path, value) = assignment.split_once('=')?;
     let (kind, rest) = path.split_once('.')?;

@@ -1,6 +1,6 @@
 //! The zones of nodes. A zone is a group of nodes in one region that can fail together.
 //!
-//! The core sees only which nodes share a zone, so renaming a zone moves no data.
+//! Replica placement depends only on which nodes share a zone, so renaming a zone moves no data.
 
 use std::collections::BTreeMap;
 

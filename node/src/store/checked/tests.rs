@@ -1,3 +1,6 @@
+//! Tests of the layer that all engines share. A failed batch or sync *poisons* the store, which then rejects all writes. A *mutant* is a
+//! bug that is injected on purpose.
+
 use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +12,7 @@ use super::super::raw::Visit;
 use super::*;
 use crate::store::verify::{Unverified, verify};
 
-/// A raw store whose calls can be made to fail, and which counts the calls to the engine.
+/// A raw store whose calls can be made to fail, and which records each call of `apply` and `sync`.
 #[derive(Default)]
 struct Faulty {
     inner: MemoryStore,
@@ -193,7 +196,7 @@ mod mutants {
     }
 
     #[test]
-    fn writes_continue_if_a_sync_failure_is_ignored() {
+    fn mutant_that_ignores_a_sync_failure_keeps_accepting_writes() {
         let store = without(DiskMutant::SyncFailureIgnored);
         store.raw.fail_sync.store(true, Ordering::Relaxed);
         store.sync().unwrap();
@@ -202,7 +205,7 @@ mod mutants {
     }
 
     #[test]
-    fn a_torn_batch_reaches_the_engine_in_pieces() {
+    fn mutant_that_tears_batches_applies_each_write_separately() {
         let store = without(DiskMutant::BatchTorn);
         store.apply(&[put(b"a", b"1"), put(b"b", b"2")]).unwrap();
         assert_eq!(*store.raw.calls.lock().unwrap(), ["apply", "apply"]);

@@ -56,7 +56,7 @@ pub(in crate::store) fn find(
     Ok(Some(damaged))
 }
 
-/// The total size of the tables that can be found.
+/// The total size of the table files that the manifests list. Unreadable manifests and missing files are skipped.
 pub(in crate::store) fn table_bytes(db: &Path) -> u64 {
     let size = |manifest: Manifest| -> u64 {
         let files = manifest
@@ -93,7 +93,8 @@ pub(super) fn checksum_of(
 fn locate(path: PathBuf, family: Option<Family>, id: u64) -> Result<DamagedTable, StoreError> {
     let mut reader = TableReader::open(&path)?;
     while reader.next_record()?.is_some() {}
-    // If every block is valid, the file is another table, and none of its records belongs here.
+    // If every block is valid although the file's checksum is wrong, the file holds a different table than the manifest lists. None of its
+    // records can be used, and any key may be lost.
     let is_foreign = reader.lost.is_empty() && !reader.has_other_damage;
     let bounds = if is_foreign {
         vec![(None, None)]
@@ -156,7 +157,7 @@ fn keep(path: &Path, aside: &Path, name: &str) -> std::io::Result<()> {
 /// Writes the intact records of a table into a new, durable table. Returns its checksum, or `None` if no record is intact.
 fn copy_records(from: &Path, to: PathBuf, id: u64) -> Result<Option<u128>, StoreError> {
     let failed = |error: lsm_tree::Error| failure("writing a table", error.into());
-    // No manifest lists this ID, so the file can only be left over from a crash.
+    // Remove any file at the new path. No manifest lists this ID, so such a file can only be left over from a crash.
     let _ = fs::remove_file(&to);
     let writer = Writer::new(to, id, 0).map_err(failed)?;
     let mut writer = writer.use_partitioned_index().use_partitioned_filter();

@@ -1,8 +1,8 @@
 //! Removes deleted values from all files of a running `fjall` database.
 //!
-//! A deleted value stays in three places: the journal, the tables, and replaced tables that an open snapshot still needs. The engine has
-//! no call that starts a new journal, and a journal cannot be truncated while the engine writes to it. So the journal is padded to the
-//! size at which the engine starts a new journal and deletes the old one.
+//! A deleted value stays in three places: the journal (the write-ahead log), the tables, and replaced tables that an open snapshot still
+//! needs. The engine has no call that starts a new journal, and a journal cannot be truncated while the engine writes to it. So the journal
+//! is padded to the size at which the engine starts a new journal and deletes the old one.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -25,8 +25,8 @@ const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 impl FjallStore {
     pub(super) fn erase(&self) -> Result<(), StoreError> {
-        // Continue only if `OwnFile::sync` has reached the newest journal. That method steps from each journal to the next by number, so it
-        // would get stuck if the erasure deleted a journal that it had not opened yet.
+        // Continue only if the newest journal has been synced at least once. `OwnFile::sync` finds each new journal by incrementing the
+        // number of the last one that it synced, so it would never get past a journal that the erasure had deleted before its first sync.
         let journal = self.journal.synced_number();
         let journal = journal.map_err(StoreError::io("listing the journals"))?;
         let journal =

@@ -1,4 +1,4 @@
-//! The compaction filter, which drops *forgotten* records and re-encrypts records that use an old data key. A record is forgotten if
+//! The compaction filter, which drops *forgotten* records and re-encrypts records that use an old encryption key. A record is forgotten if
 //! `Store::forget` has declared that its key will never be read again.
 //!
 //! The engine passes every version of a record to the filter, except deletions. A replaced value keeps its position

@@ -1,4 +1,4 @@
-//! Estimates the disk space that a compaction would return.
+//! Estimates the disk space that a compaction would free.
 //!
 //! A deletion or a small write can replace a large value, so the bytes written say little about that space. The store therefore
 //! samples the keys that it writes, and later looks up the size of the values that they replaced. While it is idle, it also measures the
@@ -17,13 +17,13 @@ use super::{FjallStore, read_failure};
 use crate::lock::lock;
 use crate::store::StoreError;
 
-/// The most keys that are looked up in one housekeeping.
+/// The most keys that are looked up in one call of `Store::housekeep`.
 const SAMPLES_MAX: usize = 64;
 
-/// The most bytes of forgotten records that are read in one housekeeping.
+/// The most bytes of forgotten records that are read in one call of `Store::housekeep`.
 const MEASURED_BYTES_MAX: u64 = 32 << 20;
 
-/// With more writes than this since the last housekeeping, the store is not idle.
+/// With more writes than this since the last call of `Store::housekeep`, the store is not idle.
 const IDLE_WRITES_MAX: u64 = 256;
 
 struct Sample {
@@ -35,7 +35,7 @@ struct Sample {
     seqno: u64,
 }
 
-/// A random sample of the writes since the last housekeeping. It holds about one in `2^halvings` writes.
+/// A random sample of the writes since the last call of `Store::housekeep`. It holds about one in `2^halvings` writes.
 #[derive(Default)]
 pub(super) struct Samples {
     writes: u64,
@@ -65,7 +65,8 @@ impl Samples {
     }
 }
 
-/// Maps the start of each forgotten range of the logs to the key up to which its records have been added to the estimate.
+/// The progress of measuring the forgotten ranges in the column family `Log`. Maps the start of each range to the key up to which its
+/// records have been added to the estimate.
 pub(super) type Measured = BTreeMap<Bytes, Bytes>;
 
 impl FjallStore {
@@ -83,7 +84,7 @@ impl FjallStore {
         }
     }
 
-    /// The size of the newest value in a table that the sampled write has replaced.
+    /// The size of the value that the sampled write has replaced, or 0 if no table holds an earlier value of its key.
     fn replaced_bytes(&self, sample: &Sample) -> Result<usize, StoreError> {
         let version = self.families[sample.family as usize].tree.current_version();
         let (key, hash) = (&sample.key[..], Builder::get_hash(&sample.key));

@@ -52,7 +52,7 @@ fn newest(db: &Path) -> io::Result<Option<u64>> {
 #[derive(Debug)]
 pub(super) struct OwnFile {
     db: PathBuf,
-    /// The open directory `db`, so that the check after each sync does not resolve the whole path.
+    /// The open directory `db`, so that `sync` can look for the next journal without resolving the whole path.
     directory: File,
     newest: Mutex<(u64, File)>,
 }
@@ -106,9 +106,9 @@ impl OwnFile {
         Ok(taken > LONG_BYTES)
     }
 
-    /// Discards the journal's contents, if it is still the journal that was synced last. The file must stay. Without one, the
-    /// engine restarts its sequence numbers at 0 (`db.rs`, `was_active_created`), and treats new writes as older than existing
-    /// ones.
+    /// Discards the journal's contents, if it is still the journal that was synced last. The file is truncated instead of deleted. Without
+    /// a journal file, the engine restarts its sequence numbers at 0 (`was_active_created` in fjall's `db.rs`), and treats new writes as
+    /// older than existing ones.
     pub(super) fn empty(&self) -> io::Result<()> {
         let synced = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path_of(&self.db, synced.0);

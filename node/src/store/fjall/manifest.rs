@@ -1,4 +1,5 @@
-//! Reads and replaces the *manifest* of a `fjall` tree, which lists the tree's tables, without the engine.
+//! Reads and replaces the *manifest* of a `fjall` tree, which lists the tree's tables, without the engine. A database has one
+//! log-structured merge tree for each column family, and one for the engine's *catalog* of those families.
 //!
 //! The engine must not open a tree whose manifest is missing, outdated or damaged. It would delete the tree or the unlisted tables, or
 //! panic twice and abort the process. It stores a checksum of each manifest, but never verifies it.
@@ -60,7 +61,7 @@ pub(super) struct Manifest {
     levels: Vec<Vec<Vec<ListedTable>>>,
 }
 
-/// Reads a file whose absence is damage.
+/// Reads a file that must exist. A missing file is reported as damage.
 fn read_required(path: &Path) -> Result<Vec<u8>, StoreError> {
     fs::read(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => broken(format!("{} is missing", path.display())),
@@ -96,7 +97,8 @@ impl Manifest {
         })
     }
 
-    /// Checks that the file `current` is not an older copy. A crash can leave a manifest whose number is higher by one, but no more.
+    /// Checks that the file `current`, which names the manifest in use, has not been replaced by an older copy. A crash can leave behind a
+    /// manifest whose number is one higher than `current` names. Any higher number shows that `current` is outdated.
     pub(super) fn check_is_newest(&self) -> Result<(), StoreError> {
         let listing = StoreError::io("listing the storage engine's files");
         for entry in fs::read_dir(&self.tree).map_err(listing)?.flatten() {

@@ -1,9 +1,9 @@
 //! Batch markers, which reveal that the engine has recovered without some of its batches.
 //!
 //! The engine opens a database without an error even if a journal is missing or truncated, or if one tree is in an older state. The *store
-//! sequence* (`store/sequence.rs`), a counter that increases as the node writes, misses such a loss if later batches survive. Each family
-//! therefore numbers the batches that write to it. Batch `n` inserts the marker `n` and deletes the marker `n - 1`, and the marker 0 is
-//! never deleted. The newest marker of `meta`, to which every batch writes, lists the numbers of all families.
+//! sequence* (`store/sequence.rs`), a counter that increases as the node writes, misses such a loss if later batches survive. Each column
+//! family therefore numbers the batches that write to it. Batch `n` inserts the marker `n` and deletes the marker `n - 1`, and the marker 0
+//! is never deleted. The newest marker of the family `meta`, to which every batch writes, lists the numbers of all families.
 //!
 //! | Lost batches of a family | Evidence |
 //! | --- | --- |
@@ -19,7 +19,7 @@
 //! value in meta:  1 if all earlier batches were synced, otherwise 0 | per family: number u64 BE
 //! ```
 //!
-//! Older versions would read markers as damaged records, so markers begin with stored format 4.
+//! Older versions would read markers as damaged records, so markers are written only from version 4 of the on-disk format on.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,13 +32,15 @@ use super::{broken, failure, read_failure};
 use crate::store::StoreError;
 use crate::store::directory::sync_names;
 
-/// The first key of the markers. No keyspace has the number 0xffff, so the core has no such keys.
+/// The prefix of all marker keys. Keys of rows and logs begin with the number of a Hansa keyspace, which is never 0xffff, so they cannot
+/// collide with a marker.
 pub(super) const START: &[u8] = b"\xff\xff\xff\xffmarker/";
 
 /// The first key after the markers.
 pub(super) const END: &[u8] = b"\xff\xff\xff\xffmarker0";
 
-/// The name of a file in the database. While it exists, a loss of batches is already known, so the markers are reset instead of checked.
+/// The name of a flag file in the database directory. It is created when records are dropped knowingly, because a damaged table is
+/// replaced. While it exists, the markers are reset instead of checked.
 const RESTART: &str = "restart-markers";
 
 const FAMILIES: usize = Family::ALL.len();
@@ -47,7 +49,7 @@ pub(super) fn is_marker(key: &[u8]) -> bool {
     key.starts_with(START)
 }
 
-/// Whether a write proves that all batches before its own batch had been synced.
+/// Whether this key and value are a marker that states that all earlier batches had been synced when its batch was written.
 pub(super) fn proves_sync(key: &[u8], value: &[u8]) -> bool {
     is_marker(key) && value.first() == Some(&1)
 }

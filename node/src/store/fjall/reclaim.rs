@@ -1,13 +1,13 @@
 //! Frees disk space and memory that the engine would otherwise keep until much later.
 //!
-//! The engine can compact a whole tree, but that needs free space for a second copy and blocks the tree's other compactions,
-//! which eventually stops writes. Only small families are compacted in that way. A large family is *drained*: the engine's
-//! leveled strategy runs with tiny level sizes, so each call merges a few tables into the next level, until the upper
-//! levels are nearly empty. The last level then holds no overwritten or deleted values.
+//! The engine can compact a whole tree, but that needs free space for a second copy and blocks the tree's other compactions, which
+//! eventually stops writes. Each column *family* is one tree, and only small families are compacted in that way. A large family is
+//! *drained*: the engine's leveled strategy runs with tiny level sizes, so each call merges a few tables into the next level, until the
+//! upper levels are nearly empty. The last level then holds no overwritten or deleted values.
 //!
-//! Draining is not exhaustive. The strategy never picks a table that extends beyond the key range of the next level, and
-//! never rewrites a table that no newer table overlaps. Erasure and key rotation must reach every table, so they use
-//! `maintain`.
+//! Draining is not exhaustive. The strategy never picks a table that extends beyond the key range of the next level, and never rewrites a
+//! table that no newer table overlaps. Erasing deleted values and rotating encryption keys must reach every table, so they use
+//! `Store::maintain`, which compacts whole trees.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -26,14 +26,15 @@ use crate::store::raw::Room;
 /// A family up to this size is compacted as a whole, in bytes. That removes all of its garbage and ends within about a minute.
 pub(super) const WHOLE_BYTES_MAX: u64 = 4 << 30;
 
-/// The most tables that one step merges: 50 of the lower level (`compaction/leveled`), and their share of the upper level.
+/// The most tables that one step of draining merges: up to 50 tables of the lower level, which is the engine's limit
+/// (`compaction/leveled`), plus the overlapping tables of the upper level.
 const STEP_TABLES_MAX: u64 = 64;
 
-/// Steps are this many times larger if many deletions remain after draining. Deletions are small, so one table of deletions can
-/// overlap more of the next level than a normal step may merge.
+/// If many deletions remain after draining, the family is drained again with steps that are this many times larger. Deletions are small, so
+/// one table of deletions can overlap more of the next level than a normal step may merge.
 const DELETIONS_STEP_FACTOR: u64 = 8;
 
-/// The larger steps are used if a family's deletions outnumber its records divided by this number.
+/// A family is drained again, in larger steps, if it still has more than one deletion per this many records.
 const DELETIONS_DIVISOR: u64 = 20;
 
 /// An upper estimate of the bytes that a table needs for each record besides its key and value.
@@ -67,7 +68,8 @@ impl FjallStore {
     ) -> Result<bool, StoreError> {
         let step_bytes = STEP_TABLES_MAX * table_bytes;
         let mut largest_first: Vec<_> = Family::ALL.into_iter().zip(&self.families).collect();
-        // Start with the largest family. If the disk has no space for it, repeated attempts then do not compact the small families again.
+        // Start with the largest family. If the disk has no space to compact it, the call fails at once, so retries do not compact the
+        // small families over and over.
         largest_first.sort_by_key(|it| Reverse(it.1.disk_space()));
         for (family, keyspace) in largest_first {
             if !proceed() {
@@ -144,14 +146,16 @@ impl FjallStore {
     ) -> Result<bool, StoreError> {
         flush(&self.db, keyspace, Instant::now() + FLUSH_WAIT_MAX)?;
         let leveled = Leveled::default().with_table_target_size(table_bytes);
-        // Drain from the top down, so that each level is rewritten once. In each round, the first `depth` levels may keep one table each.
+        // Drain from the top down, so that each level is rewritten once. Each round limits the first `depth` levels to the size of one
+        // table and leaves the next level unlimited, which pushes the data down into that level.
         let top_down = (1..=MIDDLE_LEVELS).map(|depth| {
             let mut ratios = vec![1.0; depth - 1];
             ratios.push(UNLIMITED);
             let strategy = leveled.clone().with_l0_threshold(1);
             strategy.with_level_ratio_policy(ratios)
         });
-        // With a threshold of zero, no level may keep anything.
+        // A final round pushes the remaining tables into the last level. A threshold of zero makes the target size of every upper level
+        // zero.
         let rest = leveled.clone().with_l0_threshold(0);
         for strategy in top_down.chain([rest]) {
             loop {
@@ -225,8 +229,9 @@ impl FjallStore {
         self.compact_halted()?;
         self.release_journals()?;
         while self.drop_forgotten_tables(Family::Log)? {}
-        // Rotate the small write buffer of `Meta` to free the flushed buffers of rows and logs. The engine keeps a flushed buffer in memory
-        // until it next rotates the buffer of any family, so the large buffers would otherwise take twice their size.
+        // Start a new write buffer for `Meta`, whose buffer is small, to free the already flushed buffers of `Data` and `Log`. The engine
+        // keeps a flushed buffer in memory until any family starts a new buffer, so those two large buffers would otherwise take twice
+        // their size.
         let retains = |keyspace: &Keyspace| keyspace.tree.version_free_list_len() > 0;
         if self.tuning.has_large_buffers() && (retains(data) || retains(log)) {
             let rotated = self.families[Family::Meta as usize].rotate_memtable();
@@ -238,7 +243,8 @@ impl FjallStore {
     /// Drops tables that are completely inside one *forgotten* range, without reading them. A range is forgotten if `Store::forget` has
     /// declared that it will never be read again. Returns whether it found such a table.
     ///
-    /// Logs grow at their ends, so no compaction reaches a table that holds only old entries of one log.
+    /// Compaction would not remove these tables. New entries of a replication log have higher keys, so no new table overlaps a table that
+    /// holds only old entries of one log.
     fn drop_forgotten_tables(&self, family: Family) -> Result<bool, StoreError> {
         let keyspace = &self.families[family as usize];
         let find = || {

@@ -42,7 +42,7 @@ impl Source {
     }
 }
 
-/// The next record of a source: its key, sequence number and value, and the source's position.
+/// The next record of a source: its key, sequence number and value, and the source's index in `Records::sources`.
 type Head = Reverse<(Bytes, Reverse<u64>, Option<Bytes>, usize)>;
 
 /// The newest intact records of one family, in the order of their keys.
@@ -135,10 +135,11 @@ impl Records {
         Ok(None)
     }
 
-    /// The key ranges that were lost before the current position.
+    /// The lost key ranges that have been found so far.
     pub(in crate::store) fn lost(&self) -> Vec<LostRange> {
         let bounds = self.sources.iter().flat_map(|source| match source {
-            // The file's checksum is wrong although every block is valid. The file is therefore another table, and any key may be lost.
+            // The file's checksum is wrong although every block is valid. The file therefore holds a different table than the manifest
+            // lists, and any key may be lost.
             Source::Table(it, _, true) if it.lost.is_empty() && !it.has_other_damage => {
                 vec![(None, None)]
             }
@@ -156,7 +157,8 @@ impl Records {
         let mut problems: Vec<String> = all.iter().flat_map(|it| it.problems.clone()).collect();
         problems.sort();
         problems.dedup();
-        // Do not report missing markers if a lost block may have held them. `Records::lost` already reports that block's key range.
+        // Missing batch markers (`markers.rs`) normally show that writes were lost. Do not report that if a lost block may have held the
+        // markers. `Records::lost` already reports that block's key range.
         let ends_after_markers =
             |it: &LostRange| it.to.as_ref().is_none_or(|to| to[..] >= *markers::START);
         let may_lack_markers = all

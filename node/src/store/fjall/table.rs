@@ -36,7 +36,8 @@ const VERSION_SECTION: (&[u8], &[u8]) = (b"table_version", &[3]);
 /// The first and the last key that may be lost. `None` is unbounded.
 pub(super) type Bounds = (Option<Bytes>, Option<Bytes>);
 
-/// A table's file. It is opened for each read, because a salvage reads hundreds of tables at once.
+/// A table's file. It is opened for each read, because salvaging a damaged store reads hundreds of tables at once, and would otherwise need
+/// a file descriptor for each.
 struct TableFile {
     path: PathBuf,
     len: u64,
@@ -241,7 +242,8 @@ impl TableReader {
             return Ok(false);
         }
         let indexed = self.offsets.range(self.at + 1..).next().copied();
-        // If a valid header disagrees with the index about the block's length, the block was written to the wrong place.
+        // If a valid header disagrees with the index about the block's length, the block was written to the wrong place, so treat it as
+        // damaged.
         let header = header.filter(|it| is_data(it) && indexed.is_none_or(|next| next == it.1));
         let Some((header, end)) = header else {
             self.is_in_gap = true;

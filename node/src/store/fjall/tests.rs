@@ -1,4 +1,5 @@
-//! Tests of the engine's sizes and options, and of reclaiming space.
+//! Tests of the engine's sizes and options (*tuning*), of reclaiming space, and of the periodic cleanup (*housekeeping*). Reclaiming
+//! compacts a small column family as a whole. It *drains* a large family, by merging a few tables at a time into the last level.
 
 use fjall::KeyspaceCreateOptions;
 use hansa_consistency::port::Write;
@@ -76,7 +77,7 @@ fn store_of_small_tables(path: &Path, family: Family) -> FjallStore {
 }
 
 #[test]
-fn tuning_charges_large_buffers_and_allocation_overhead_to_the_cache() {
+fn tuning_subtracts_large_write_buffers_and_allocation_overhead_from_the_block_cache() {
     let sizes = |cache: u64, disk: Option<u64>| {
         let tuning = Tuning::new(cache * MIB, disk.map(|it| it * MIB));
         (
@@ -206,7 +207,7 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
 fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Data);
-    // One table that covers more than 50 tables of the last level.
+    // Write one table of deletions that overlaps more than 50 tables of the last level, which is more than a normal step merges.
     write_table(&store, Family::Data, 1..ROWS - 1, None);
     let drained = store.reclaim_space(
         SMALL_FAMILY_BYTES,
@@ -312,7 +313,7 @@ fn a_manifest_that_omits_its_tables_is_rejected() {
     let mut bytes = fs::read(&path).unwrap();
     let parts = sfa::Reader::new(&path).unwrap();
     let tables = parts.toc().section(b"tables").unwrap();
-    // The level count stays, and every level gets a run count of zero.
+    // Make the manifest list no tables: keep its number of levels, and set each level's number of runs to zero.
     let at = usize::try_from(tables.pos()).unwrap();
     bytes[at + 1..at + 8].fill(0);
     fs::write(&path, bytes).unwrap();

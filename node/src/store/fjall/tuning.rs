@@ -7,6 +7,8 @@
 //! The engine stores a keyspace's options when it creates the keyspace, and has no call that changes them.
 //! [`Tuning::store_options`] therefore rewrites them in the engine's catalog before the database opens. Every release of
 //! Hansa accepts the rewritten options.
+//!
+//! Only two column families have large write buffers: `Data`, which holds the *rows*, and `Log`, which holds the replication *logs*.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,11 +37,11 @@ const BUFFER_BYTES_MAX: u64 = 60 * MIB;
 /// active at its start in memory until it ends (`merge_tables` in `lsm-tree`), and the allocator rounds up the size of each record.
 const BUFFERS_IN_MEMORY: u64 = 7;
 
-/// The memory of the write buffers that is not charged to the cache, in bytes. It is part of the 256 MiB that a node may use
-/// in addition to its cache.
+/// The write buffers may take this many bytes before their memory is subtracted from the `cache` setting. This allowance is part of the 256
+/// MiB that a node may use in addition to its cache.
 const BUFFER_MEMORY_UNCHARGED: u64 = 160 * MIB;
 
-/// The part of the block cache that is not reduced by [`block_capacity`], in bytes.
+/// [`block_capacity`] subtracts allocation overhead only from the block cache's memory above this many bytes.
 const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;
 
 /// The fewest runs that a compaction of level 0 waits for.
@@ -51,9 +53,9 @@ const RUNS_MAX: u64 = 18;
 /// Level 0 of one family may take the disk's size divided by this number, so that compactions fit on a small disk.
 const DISK_DIVISOR: u64 = 40;
 
-/// The size of the tables that compactions write, in bytes. The target size of the level below level 0 is one such table for each run. With
-/// the largest buffers, that is a little less than a full level 0. The result of one compaction of level 0 thus fills that level, so the
-/// second compaction starts a new level instead of rewriting that result.
+/// The size of the tables that compactions write, in bytes. The engine limits the level below level 0 to this size times the number of runs
+/// that starts a compaction. With the largest buffers, that limit is a little less than a full level 0, so one compaction of level 0 fills
+/// the level. The next compaction then starts a new level instead of rewriting the output of the first.
 pub(super) const TABLE_BYTES: u64 = 48 * MIB;
 
 /// The smallest limit on the journals' size that the engine accepts, in bytes.
@@ -167,8 +169,8 @@ impl Tuning {
         ]
     }
 
-    /// Gives these options to the existing keyspaces of the closed database in `db`. Returns whether any option changed. A
-    /// crash leaves either all old options or all new options.
+    /// Writes these options to the existing keyspaces of the closed database in `db`. Returns whether any option changed. A crash leaves
+    /// either all old options or all new options.
     ///
     /// The catalog is the tree with number 0. It maps `n | keyspace u64 BE` to a name, and `c | keyspace u64 BE | option` to a
     /// value (`meta_keyspace.rs`).
@@ -220,7 +222,7 @@ fn block_capacity(memory_bytes: u64) -> u64 {
     memory_bytes - memory_bytes.saturating_sub(BLOCK_CACHE_BYTES_BASE) / 4
 }
 
-/// The size of a data block, which is the unit of a disk read. Logs are read in long runs, so larger blocks save reads.
+/// The size of a data block, which is the unit of a disk read. Logs are read in long sequential scans, so larger blocks save reads.
 fn block_bytes(family: Family) -> u32 {
     match family {
         Family::Log => 32 << 10,

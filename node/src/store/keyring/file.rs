@@ -1,7 +1,7 @@
-//! The file `DATA/keys`, which holds a node's data keys.
+//! The file `DATA/keys`, which holds the *data keys* that encrypt a node's records at rest.
 //!
-//! The data keys are encrypted with one key that the key provider has wrapped. Startup therefore calls the provider
-//! once, for 32 bytes, regardless of the number of data keys.
+//! The data keys are encrypted with one key that the *key provider*, a key file or an external command, has wrapped. Startup therefore
+//! calls the provider once, for 32 bytes, regardless of the number of data keys.
 //!
 //! ```text
 //! hansa keys
@@ -30,7 +30,7 @@ const FORMAT: u32 = 1;
 /// The contents of the key file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Listed {
-    /// Oldest first. The last key of a keyspace encrypts its new records.
+    /// The data keys, oldest first. The last key of a keyspace encrypts its new records.
     pub(super) keys: Vec<DataKey>,
     /// Whether new records are unencrypted, because encryption is being turned off.
     pub(super) plain: bool,
@@ -41,7 +41,8 @@ pub(super) struct Listed {
 /// A key that encrypts records.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct DataKey {
-    /// The ID that records refer to. It is random, so that another node's file causes missing keys instead of wrong keys.
+    /// The ID by which a record refers to this key. It is random, so a node that is given another node's `keys` file finds no key for a
+    /// record, instead of trying the wrong key.
     pub(super) id: u32,
     /// The keyspace whose records the key encrypts, or `None` for records outside any keyspace.
     pub(super) keyspace: Option<u16>,

@@ -193,7 +193,7 @@ fn a_flipped_bit_in_an_encrypted_record_is_damage_and_not_a_wrong_key() {
 }
 
 #[test]
-fn a_moved_record_does_not_decrypt_even_with_a_valid_checksum() {
+fn a_record_copied_to_another_key_or_family_does_not_decrypt_even_with_a_valid_checksum() {
     crate::mutant::holds_unless(DiskMutant::PlaceNotAuthenticated, || {
         let (_, keys) = Disk::new(Engine::Memory).start();
         let stored = record::wrap(Some(&keys), 1, Family::Data, b"ada", CANARY);
@@ -207,7 +207,7 @@ fn a_moved_record_does_not_decrypt_even_with_a_valid_checksum() {
 }
 
 #[test]
-fn records_are_read_between_a_rotation_and_their_rewrite() {
+fn records_stay_readable_after_a_key_rotation_before_they_are_reencrypted() {
     crate::mutant::holds_unless(DiskMutant::KeyDroppedAtRotation, || {
         let disk = Disk::new(Engine::Memory);
         let (store, keys) = disk.start();

@@ -1,8 +1,9 @@
 //! The writes that are not yet durable.
 //!
-//! A *group* is the unit of group commit: the writes of several steps of the core, which are stored with one batch and one sync. Each group
-//! has one *layer*, which holds the group's last write to each key. The same list of writes is the batch that the store applies, so a write
-//! is never copied, and a record that several steps of a group write is stored once.
+//! A *group* is the unit of group commit: the writes of several *steps*, which are stored with one batch and one sync. In each step, the
+//! replication state machine handles one event. Each group has one *layer*, which holds the group's last write to each key. The same list
+//! of writes is the batch that the store applies, so a write is never copied, and a record that several steps of a group write is stored
+//! once.
 //!
 //! Nearly all reads are for single keys, so a layer is indexed by hash. The first scan of a family adds an ordered index.
 
@@ -84,8 +85,8 @@ impl Layer {
 }
 
 impl Pending {
-    /// Lays `batch` over everything before it. A group may be pushed in parts. Group numbers must not go down; a number
-    /// that is lower than the last counts as the last.
+    /// Adds the writes in `batch` to `group`, where they override all earlier writes to the same keys. A group may be pushed in several
+    /// calls. Group numbers must not decrease; writes with a lower number are added to the newest group.
     pub fn push(&mut self, group: u64, batch: &[Write]) {
         self.add(group, batch.to_vec());
     }
@@ -184,7 +185,7 @@ impl Pending {
             }
         }
         std::iter::from_fn(move || {
-            // Of several writes to one key, the first is the newest and is kept.
+            // Pick the key that comes next in scan order. If several layers have that key, the first in `heads` wins, which is the newest.
             let (newest, write) = heads.iter().copied().reduce(|first, other| {
                 match order.precedes(&other.1.key, &first.1.key) {
                     true => other,

@@ -1,3 +1,6 @@
+//! Tests of the overlay, which shows the stored records together with the *pending* writes that are not yet durable. A *group* is the
+//! writes of one group commit. The *core* is the replication state machine that reads through the overlay, and the *driver* runs it.
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

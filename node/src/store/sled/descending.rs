@@ -41,7 +41,7 @@ impl<'a> Descending<'a> {
 
     /// Buffers the last items before `to`. The buffer stays empty only if the range has no more items.
     fn refill(&mut self) -> sled::Result<()> {
-        // No item is between `high` and `to`.
+        // Loop invariant: no item is between `high` and `to`, so the last items of the range are just below `high`.
         let (mut low, mut high) = (self.from.clone(), self.to.clone());
         loop {
             let items = self.first(&low, &high, BUFFER_ITEMS_MAX + 1)?;

@@ -16,7 +16,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::{envelope, messages, number};
 use crate::wire::{decode_envelope, encode_envelope};
 
-/// The core's types and variants that are converted field by field. The others are sent in their stored encoding, which the core tests.
+/// The types and variants of `hansa-consistency` that are converted to protobuf field by field. The others are sent as bytes in their
+/// on-disk encoding, which that crate tests.
 const CONVERTED: &str = "Envelope Receiver Place Heartbeat Echo Append Run Prefix Statement Snapshot End Readmit Handover \
     HandoverRest Vote Delegate Delegated Promise Promises ReadAnswer Request RequestId Reply Refusal Receipt Scan ScannedRow \
     Read Written Page Committed Acknowledge ExchangeRequest ExchangeReply Pull Entries Prepare Promised Accept Accepted Nack \
@@ -83,7 +84,8 @@ fn with_scalar(mut message: DynamicMessage, index: usize, replacement: &Value) -
 /// Notes for each field of the [`CONVERTED`] types, as `Type.field`, whether it has had a value other than its default.
 fn note_fields(envelope: &Envelope, was_set: &mut BTreeMap<String, bool>) {
     let text = format!("{envelope:#?}");
-    // The type that the latest line at each indentation opened, if it is a converted type.
+    // For each indentation, the type whose `Type {` was the latest line at that indentation, if it is in `CONVERTED`. The lines that are
+    // indented one level deeper are that type's fields.
     let mut owners: BTreeMap<usize, Option<&str>> = BTreeMap::new();
     for (line, next) in text.lines().zip(text.lines().skip(1)) {
         let content = line.trim_start();

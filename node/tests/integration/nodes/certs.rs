@@ -33,7 +33,7 @@ use tonic_prost::ProstCodec;
 
 use crate::nodes::support::{Cluster, PATIENCE};
 
-/// The cluster's id in `support`.
+/// The cluster ID that `support.rs` gives to all test clusters.
 const CLUSTER: &str = "three";
 const ADMIN_SERVICE: &str = "hansa.v1.Admin";
 /// Identities that pass the TLS handshake but are not authenticated: no certificate, or a
@@ -329,7 +329,7 @@ async fn every_certificate_of_a_denied_key_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dialler_trusts_only_the_expected_node_and_accepts_its_renewed_certificate() {
+async fn outgoing_connection_trusts_only_the_expected_node_and_accepts_its_renewed_certificate() {
     let authority = certificates();
     authority.make("node-0", Kind::Node, "node-0", CLUSTER, -1);
     let mut cluster = secured(1, authority.path().to_owned());
@@ -447,7 +447,7 @@ async fn new_certificates_are_loaded_without_a_restart_and_broken_ones_are_ignor
     cluster.stop_all().await;
 }
 
-/// Covers both connections that send nothing and connections that send an invalid handshake.
+/// A client must still connect quickly after other connections have sent nothing, or have sent an invalid TLS handshake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_handshakes_do_not_delay_other_clients() {
     const BROKEN: u64 = 10_000;

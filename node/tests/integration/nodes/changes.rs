@@ -1,4 +1,5 @@
-//! Change streams across topology changes and lost disks.
+//! Tests of change streams across topology changes and lost disks. At level `stable`, a stream delivers a change only when every replica
+//! has it. A keyspace is *lost* if its only replica has lost its data.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use tonic::{Code, Status};
 use crate::nodes::membership::{apply, give_up, setting, until, until_metric};
 use crate::nodes::support::{Cluster, KEYSPACE};
 
-/// Starts nodes with one region each, except that the last node shares the shards of the first region.
+/// Starts a cluster in which each node has its own region, except that the last node is in the first node's region. Those two nodes divide
+/// that region's shards between them.
 fn with_shared_region(nodes: usize) -> Cluster {
     Cluster::start_with(nodes, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
@@ -122,8 +124,8 @@ async fn a_wiped_node_rejects_old_cursors_but_accepts_old_start_times() {
     let old = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("lost", "value").await;
-    // The wiped node will reject the cursors from before its startup. It estimates that time up to 20 ms too early, so let the old cursor
-    // age by more than that.
+    // The wiped node will reject the cursors from before its startup. Its estimate of the startup time can be up to 20 ms too early, so let
+    // the old cursor age by more than that.
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     cluster.stop(0).await;
     std::fs::remove_dir_all(&cluster.settings(0).data_dir).unwrap();

@@ -33,7 +33,7 @@ enum Damage {
     BitFlipped(u64),
 }
 
-/// A data directory with its acknowledged rows, and an earlier state of it.
+/// Two copies of a node's data directory, `older` and `newer`, and the acknowledged rows that `newer` must contain.
 struct Subject {
     dir: TempDir,
     rows: BTreeMap<String, Option<String>>,
@@ -279,12 +279,12 @@ async fn sweep(subject: Subject) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_damage_after_a_clean_stop_causes_a_silent_loss() {
+async fn damaged_files_never_cause_a_silent_loss_after_a_clean_stop() {
     sweep(Subject::new(false).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_damage_after_a_kill_with_several_journals_causes_a_silent_loss() {
+async fn damaged_files_never_cause_a_silent_loss_after_a_kill_with_several_journals() {
     let subject = Subject::new(true).await;
     // Count the journals by looking for the long runs of `x` that `fill_a_journal` wrote. Only journals store them uncompressed.
     let holds_ballast = |file: &PathBuf| {

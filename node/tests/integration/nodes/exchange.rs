@@ -7,10 +7,10 @@ use hansa_proto::v1::{self, Level};
 
 use crate::nodes::support::{Client, Cluster, KEYSPACE, PATIENCE};
 
-/// Keys that every region holds.
+/// The number of keys that every region holds.
 const KEYS: usize = 2_000;
 
-/// Keys that change while a region is away.
+/// The number of keys that change while a region is down.
 const CHANGED: usize = 10;
 
 /// Bytes of a value.
@@ -66,7 +66,7 @@ async fn a_returning_region_receives_only_the_changes_that_it_missed() {
     cluster.stop_all().await;
 }
 
-/// Writes one key with an optional request ID, and retries until the write succeeds. Returns the reply's header.
+/// Writes one key at level strong with an optional request ID, and retries until the write succeeds. Returns the reply's header.
 async fn put_strong(client: &mut Client, request_id: Option<v1::RequestId>) -> v1::ReplyHeader {
     let request = v1::PutRequest {
         keyspace: KEYSPACE.to_owned(),
@@ -89,8 +89,8 @@ async fn put_strong(client: &mut Client, request_id: Option<v1::RequestId>) -> v
     }
 }
 
-/// The bytes that a node sends for one strong put, in a cluster with this stored format. Earlier puts have left about 7 kB of request IDs
-/// in the key's row.
+/// The bytes that a node sends for one strong put, in a cluster with this version of the on-disk format and peer protocol. A row stores the
+/// IDs of recent requests to detect retries, and earlier puts have left about 7 kB of them in this key's row.
 async fn bytes_of_a_strong_put(format: u8) -> u64 {
     let mut cluster = Cluster::start_with(2, Engine::Memory, |settings| {
         settings[0].metrics_listen = Some("127.0.0.1:0".parse().unwrap());

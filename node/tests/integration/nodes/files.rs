@@ -21,7 +21,7 @@ pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Copies a directory of which no file changes, including its empty directories.
+/// Copies a directory, including its empty subdirectories. No file may change during the copy.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().flatten() {

@@ -1,4 +1,5 @@
-//! Tests of nodes that heal their damaged tables, and of salvaging the only replica.
+//! Tests of recovery from damaged table files. A node *heals* by automatically replacing the damaged data with data from its peers. If it
+//! is the only replica, an operator *salvages* it instead, which saves the rows that are still readable.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -151,7 +152,7 @@ async fn nodes_that_are_damaged_at_the_same_time_heal_one_after_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_discards_a_shard_that_it_could_not_recover() {
-    // The same shard is damaged everywhere, or two nodes have damaged logs.
+    // Two cases: all three nodes have damage in the same row (tree 2), or two nodes have damaged logs (tree 4).
     for (nodes, tree) in [(3, 2), (2, 4)] {
         let mut cluster = filled(3).await;
         for node in 0..nodes {
@@ -178,7 +179,7 @@ async fn no_node_discards_a_shard_that_it_could_not_recover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreplicated_writes_survive_healing_in_a_cluster_without_a_configuration() {
-    // Nodes that write format 1 never agree on a configuration.
+    // Limit the nodes to version 1 of the on-disk format, so that they never create a configuration (the agreed cluster metadata).
     let mut cluster = Cluster::start_with(3, Engine::Fjall, |all| {
         all.iter_mut().for_each(|it| it.format_max = Some(1))
     });

@@ -1,4 +1,5 @@
-//! Strong writes over HTTP: the documented request ID recipe, fencing numbers, and the value that a failed condition reports.
+//! Strong writes over HTTP: retries with request IDs, fencing numbers (which rise with every strong write to a row), and the value that a
+//! failed condition reports.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +50,7 @@ async fn send(cluster: &Cluster, node: usize, call: &str, body: &Value, expected
     }
 }
 
-/// Builds a write for this node by the recipe in `docs/build/http.md`.
+/// Fetches a request ID from this node and adds it to a write, as `docs/build/http.md` tells clients to do.
 async fn with_id(cluster: &Cluster, node: usize, level: &str, mut body: Value) -> Value {
     let id = send(cluster, node, "request_id", &json!({}), 200).await;
     body["options"] = json!({"level": level, "request_id": id, "deadline_ms": 30_000});

@@ -1,4 +1,5 @@
-//! Tests of nodes that are force-removed or that block a topology change.
+//! Tests of nodes that block a topology change, and of nodes that are *force-removed*: removed while they are down, with the loss of any
+//! writes that only they had. The *stored format* is the version of the on-disk layout, and topology changes require format 2.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,8 @@ pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<
     }
 }
 
-/// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have the first configuration, which they derive
-/// from their topology files.
+/// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have agreed on the first version of the cluster's
+/// metadata, which they derive from their topology files.
 async fn configured(regions: usize) -> Cluster {
     let cluster = Cluster::start_with(regions, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
@@ -103,7 +104,7 @@ async fn every_node_rejects_force_removing_a_node_whose_votes_are_needed_for_rec
         said.as_ref()
             .is_err_and(|it| it.contains("lost its data and must recover its votes from it"))
     };
-    // Only plan the change until the node has heard of the data loss. Before that, the change would be applied.
+    // Send the change as a dry run until node 3 has learned that node 0 lost its data. Until then, node 3 would apply a real request.
     let plan = ApplyTopologyRequest {
         plan_only: true,
         ..giving_up("node-1")
@@ -192,7 +193,7 @@ async fn a_node_that_uses_its_topology_file_learns_of_its_removal_even_if_its_na
     for node in [0, 1] {
         until(async || apply(&cluster, node, &again).await).await;
     }
-    // After the second restart, the node learns of its removal from its own store.
+    // Restart the removed node twice. The first time, it learns of its removal from its peers, and the second time from its own store.
     for _ in 0..2 {
         cluster.restart(2).await;
         until(async || {

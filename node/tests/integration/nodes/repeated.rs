@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::nodes::support::{Client, Cluster, KEYSPACE};
 
-/// The transport for calls.
+/// How requests are sent: as unary gRPC calls, or on `Pipe`, the stream that carries many requests.
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Unary,
@@ -142,7 +142,7 @@ fn writes(options: impl Fn(u32) -> Option<RequestOptions>) -> Vec<(Ask, Option<A
     ]
 }
 
-/// Reads the results of all those writes from a node.
+/// Reads the rows that the requests in `writes` change from a node, and returns their values as text.
 async fn shown(cluster: &Cluster, node: usize) -> Vec<String> {
     let mut connection = Connection::open(cluster, node, Way::Unary).await;
     let get = |keyspace: &str, sort: &str| v1::GetRequest {
@@ -264,6 +264,6 @@ async fn a_unary_write_sent_again_takes_effect_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_resent_on_a_pipe_takes_effect_once() {
+async fn a_write_resent_on_the_request_stream_takes_effect_once() {
     sent_again(Way::Pipe).await;
 }

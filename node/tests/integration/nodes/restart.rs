@@ -149,7 +149,8 @@ async fn the_scrub_reports_damage_in_a_large_store_and_the_next_startup_rejects_
     let mut cluster = Cluster::start(1, Engine::Fjall);
     let mut client = cluster.client(0).await;
     client.put_when_there_is_a_quorum("first", "value").await;
-    // 18 MB that cannot be compressed, so that startup does not verify all records.
+    // Write 18 MB that cannot be compressed. Startup verifies all records of a small store, so the store must be large for the background
+    // scrub to be the first to find the damage.
     let mut bytes = vec![0_u8; 600_000];
     rand::fill(&mut bytes[..]);
     let value: String = bytes.iter().map(|it| char::from(it & 0x7f)).collect();

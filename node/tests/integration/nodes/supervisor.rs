@@ -13,8 +13,8 @@ use crate::nodes::support::{Cluster, PATIENCE};
 const SOCKET: &str = "NOTIFY_SOCKET";
 
 /// A service manager kills a process that keeps running after it has reported that it is stopping, so a node that restarts within its
-/// process must not report that. The test runs itself in a child process for the nodes, because `NOTIFY_SOCKET` applies to all nodes in a
-/// process.
+/// process must not report stopping. A node restarts in that way when it learns that an operator evicted its region while it was down. The
+/// nodes run in a child process that executes this same test, because `NOTIFY_SOCKET` applies to all nodes in a process.
 #[test]
 fn an_evicted_node_that_restarts_in_process_does_not_report_stopping() {
     if std::env::var_os(SOCKET).is_some() {

@@ -1,4 +1,4 @@
-//! Embedded nodes on loopback, and a client that speaks the wire format.
+//! Test helpers: nodes that run in this process on loopback addresses, and a client that calls their gRPC API directly.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub(crate) const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::S
 /// A register keyspace that is stored in all regions.
 pub(crate) const KEYSPACE: &str = "things";
 
-/// Keyspaces of the other types, each named after its type.
+/// The keyspaces of types other than register, each named after its type.
 const OTHERS: [&str; 5] = ["counter", "quota", "set", "multi", "map"];
 
 fn keyspace(name: &str, value_type: &str, nodes: usize) -> KeyspaceSettings {

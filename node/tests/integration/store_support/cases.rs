@@ -58,7 +58,7 @@ pub(crate) fn forgotten(bench: &Bench) {
     let batch: Vec<Write> = write(Family::Log).chain(write(Family::Data)).collect();
     store.apply(&batch).unwrap();
     store.sync().unwrap();
-    // Forget the entries in two steps, as for a growing log.
+    // Declare that these entries will never be read again. Extend the range in a second call, as a node does when it truncates a log.
     for end in [500, 1500] {
         let (from, to) = (Bytes::copy_from_slice(&names[10]), names[end]);
         store.forget(Family::Log, from, Bytes::copy_from_slice(&to));
@@ -77,7 +77,7 @@ pub(crate) fn forgotten(bench: &Bench) {
     let log = left(Family::Log);
     let kept = names[..10].iter().chain(&names[1500..]);
     assert!(kept.clone().all(|name| log.contains(&name.to_vec())));
-    // Only `sled` keeps forgotten entries.
+    // Every engine but `sled` must have dropped the entries that were passed to `forget`.
     if store.engine() != Engine::Sled {
         assert_eq!(log.len(), kept.count());
     }
@@ -89,7 +89,8 @@ pub(crate) fn order(bench: &Bench) {
         .map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()[..1 + n as usize % 4].to_vec())
         .chain([vec![0], vec![0, 0], vec![0xff; 40], vec![0xff]])
         // Add keys with runs of `ff`, on which the backward iterator of `sled` fails. Also add keys that differ only by trailing zeros. No
-        // key lies between two such neighbors, which is the hard case for the adapter's bisection of the key space.
+        // key lies between two such neighbors, which is the hard case for the replacement iterator in `sled/descending.rs`, which bisects
+        // the key space.
         .chain(
             (0..600u32).map(|n| vec![0x41, (n / 25) as u8, 0xff, 0xff, 0xff, 0xff, (n % 25) as u8]),
         )
@@ -285,7 +286,7 @@ pub(crate) fn sizes(bench: &Bench) {
     let store = &*bench.store;
     let sizes = [0, 1, 7167, 7168, 7169, 14_336, 100_000, 1 << 20, 3 << 20];
     for (n, size) in sizes.into_iter().enumerate() {
-        // One key grows and shrinks, so that leftovers of a longer value would show.
+        // Overwrite the key `same` with ever longer values, and below with a short value, to detect leftovers of a longer value.
         for key in ["same".to_owned(), format!("key {n}")] {
             store
                 .apply(&[put(Family::Data, &key, noise(n as u64, size))])

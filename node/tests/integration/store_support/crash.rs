@@ -153,9 +153,9 @@ pub(crate) fn kills(engine: Engine) {
     accidents(engine, "kill", dir.path(), Writer::kill);
 }
 
-/// Counts only the groups that were acknowledged before the cut. A sync that is in progress when `ext4` shuts down
-/// can report success without having written anything: `fdatasync` on an ordinary file did so in 18 of 60 cuts.
-/// After a real power cut, that sync would never return.
+/// Cuts the power repeatedly, and checks that no acknowledged group is lost. Only acknowledgements from before the cut count. A sync that
+/// is in progress when `ext4` shuts down can report success without having written anything: `fdatasync` on an ordinary file did so in 18
+/// of 60 cuts. After a real power cut, that sync would never return.
 pub(crate) fn power_cuts(engine: Engine) {
     let disk = Ext4::new(1024);
     let dir = disk.path().join("store");

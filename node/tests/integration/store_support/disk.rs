@@ -32,7 +32,7 @@ pub(crate) fn with_private_mounts(case: &str, body: impl FnOnce()) {
         output.status.success(),
         "{case}: see the process's output above"
     );
-    // A name that matches no test also exits with 0.
+    // Check that the test ran, because the process also exits with 0 if the name matches no test.
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(report.contains(" 1 passed"), "{case} did not run: {report}");
 }
@@ -120,8 +120,7 @@ impl Ext4 {
         &self.mount
     }
 
-    /// From now on nothing reaches the disk, not even the journal: every write and sync fails, as if the
-    /// power were gone.
+    /// Simulates a power cut. From now on nothing reaches the disk, not even ext4's journal, and every write and sync fails.
     pub(crate) fn cut(&self) {
         let dir = File::open(&self.mount).unwrap();
         shut_down(&dir).unwrap();
@@ -143,7 +142,7 @@ impl Drop for Ext4 {
     }
 }
 
-/// `EXT4_IOC_SHUTDOWN` without flushing the journal: the hardest form, as if the plug were pulled.
+/// Shuts the file system down with the ioctl `EXT4_IOC_SHUTDOWN`, without flushing its data or its journal, as in a power cut.
 #[allow(unsafe_code)]
 fn shut_down(dir: &File) -> rustix::io::Result<()> {
     use rustix::ioctl::{Setter, ioctl, opcode};

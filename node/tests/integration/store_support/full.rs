@@ -70,8 +70,8 @@ fn ballast(path: &Path, mebibytes: usize) {
     fs::write(path, vec![1; mebibytes << 20]).unwrap();
 }
 
-/// The usual case: the store reaches its reserve before the engine runs out of space. Nothing breaks, and the
-/// store accepts writes again once there is space.
+/// The usual case: the store rejects writes when the free space falls to its configured reserve, before the engine runs out of space. Reads
+/// and syncs still work, and the store accepts writes again once there is space.
 pub(crate) fn with_reserve(engine: Engine) {
     let disk = Small::new(256);
     let options = Options {
@@ -101,8 +101,8 @@ pub(crate) fn with_reserve(engine: Engine) {
     }
 }
 
-/// Without a reserve, the engine itself runs out of space. The store may then be poisoned, and reads may fail
-/// (`sled` writes when it reads). But no read returns wrong data, and all synced data survives.
+/// Without a reserve of free disk space, the engine itself runs out of space. The store may then reject all writes until it is reopened,
+/// and reads may fail (`sled` writes when it reads). But no read returns wrong data, and all synced data survives.
 pub(crate) fn without_reserve(engine: Engine) {
     let disk = Small::new(160);
     let options = Options {

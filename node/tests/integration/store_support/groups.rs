@@ -12,7 +12,7 @@ use hansa_node::store::{Store, View};
 
 use super::put;
 
-/// Keys of a group, besides its stamp and `last`.
+/// The number of keys that a group writes, besides its stamp and `last`.
 const KEYS: u64 = 16;
 
 /// The number of places for groups. It is small, so that most writes are overwrites.

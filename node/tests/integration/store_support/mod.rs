@@ -16,7 +16,7 @@ use hansa_consistency::port::{Family, Write};
 use hansa_node::store::verify::{Counts, Unverified, verify};
 use hansa_node::store::{Options, View};
 
-/// Small caches, and a reserve that a small test file system can spare.
+/// A small cache, and a reserve of free disk space that is small enough for the tests' file systems.
 pub(crate) const OPTIONS: Options = Options {
     cache_bytes: 4 << 20,
     reserve_bytes: 1 << 20,

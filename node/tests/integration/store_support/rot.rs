@@ -31,7 +31,8 @@ fn write_records(store: &dyn Store) {
     store.sync().unwrap();
 }
 
-/// Changes one byte of one value through the engine, so that all its own checks pass.
+/// Changes one byte of one value through the engine, so that the engine's checksums stay valid and only the record's own checksum can
+/// detect the change.
 fn spoil(engine: Engine, db: &Path, at: &str, byte: usize) {
     match engine {
         Engine::Fjall => {
@@ -154,7 +155,8 @@ fn damage(db: &Path, rng: &mut StdRng) {
 }
 
 /// Whatever happens to the files, the store never panics and never serves a wrong byte. It may report damage, fail to open, or lose
-/// records. A node detects lost records with its sequence file, which this case does not use.
+/// records. Lost records are allowed here, because a node detects them outside the store, with a copy of its write counter
+/// (`store/sequence.rs`).
 pub(crate) fn damaged_files(engine: Engine) {
     let mut rng = StdRng::seed_from_u64(3);
     let (mut refused, mut reported, mut missing, mut untouched) = (0, 0, 0, 0);

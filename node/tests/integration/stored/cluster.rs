@@ -1,4 +1,4 @@
-//! Runs the two nodes of a fixture in this process, and formats all their rows as text.
+//! Runs the two nodes of a *fixture*, the saved data directories of an old cluster, in this process. Also formats all their rows as text.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Upgrades a format 1 cluster node by node. The cluster has an evicted region, and a node whose logs were closed. Both return during the
-//! test, and a new node is added.
+//! Upgrades a cluster from version 1 of the on-disk format (*format 1*), node by node. The cluster has a region that an operator has
+//! *evicted* because it was down, and a node whose logs were closed. Both return during the test, and a new node is added.
 //!
 //! When a node is down for some seconds, the other replicas in its region *close* its replication logs: they agree on where the logs end.
 
@@ -43,7 +43,7 @@ fn address(host: &str, node: usize) -> String {
     format!("{host}:{}", 21931 + node)
 }
 
-/// Adds to every key of a keyspace.
+/// Increments every counter of a keyspace by `amount`.
 async fn add(address: &str, keyspace: &str, amount: i64, level: Level) {
     let mut kv = KvClient::connect(format!("http://{address}"))
         .await
@@ -108,9 +108,9 @@ async fn topology(address: &str) -> TopologyReply {
     topology.unwrap().into_inner()
 }
 
-/// Creates the fixture with a program that writes format 1. Each key of `wide` is incremented by 1, 10 and 100, and only the
-/// evicted region has the increment of 10. Each key of `home` is incremented by 1 and 100, and the node whose logs are closed
-/// wrote the increment of 1.
+/// Creates the fixture with a program that writes format 1. Each counter in the keyspace `wide` is incremented by 1, 10 and 100, and only
+/// the evicted region has the increment of 10. Each counter in the keyspace `home` is incremented by 1 and 100, and the node whose logs are
+/// closed wrote the increment of 1.
 pub(crate) async fn make(program: &str) {
     let dir = tempfile::tempdir().unwrap();
     let at = |node| address(MADE_ON, node);
@@ -164,7 +164,7 @@ pub(crate) async fn make(program: &str) {
     fs::write(file(PACKED), pack::pack(dir.path())).unwrap();
 }
 
-/// The nodes of the cluster in this process, on a loopback address of its own.
+/// The cluster's nodes, which run in this process. They use fixed ports on a loopback address that is derived from the process ID.
 struct Cluster<'a> {
     dir: &'a Path,
     host: String,

@@ -1,4 +1,5 @@
-//! Regenerates the fixtures with the program that `HANSA_STORED_BY` names. See `README.md`.
+//! Regenerates the *fixtures*, the saved data directories of a cluster in each version of the on-disk format. The environment variable
+//! `HANSA_STORED_BY` names the `hansa` binary that writes them. See `node/tests/stored/README.md`.
 
 use std::fs;
 use std::path::Path;
@@ -82,7 +83,7 @@ impl Drop for Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fixtures_are_made_again_on_request() {
+async fn fixtures_are_made_again_if_hansa_stored_by_is_set() {
     let Ok(program) = std::env::var("HANSA_STORED_BY") else {
         println!("not run: stored data is made again: HANSA_STORED_BY names no program");
         return;
@@ -111,7 +112,8 @@ async fn fixtures_are_made_again_on_request() {
 }
 
 /// Creates the data that format 2 introduced. Adds a keyspace, which is recorded only in the stored configuration. Then pauses the first
-/// node until the other nodes have closed its logs, and resumes it, so that it appends to those logs again.
+/// node until the other nodes have *closed* its replication logs (agreed on where they end), and resumes it, so that it appends to those
+/// logs again.
 async fn continue_and_configure(program: &str, dir: &Path, engine: Engine, format: u8) {
     let nodes = NODES.map(|(name, port)| Node::start(program, dir, engine, name, port));
     let mut client = Client::connect().await;
@@ -155,7 +157,7 @@ async fn cluster_life(program: &str, dir: &Path, engine: Engine) -> String {
             false => nodes.into_iter().for_each(Node::stop),
         }
     }
-    // The third node stays down, so its logs are closed.
+    // Leave the third node down until the other nodes have agreed on where its replication logs end.
     let kept = start(&NODES[..KEPT.len()]);
     let mut client = Client::connect().await;
     tokio::time::sleep(LOGS_ENDED).await;
@@ -286,7 +288,7 @@ impl Client {
     async fn collections(&mut self, name: &str, level: Level) {
         let changes = [("counter", 5), ("counter", -7), ("quota", 9), ("quota", -4)];
         for (keyspace, by) in changes {
-            // Quotas are not updated at level strong.
+            // Always update quotas at level session, because they reject strong writes.
             let level = match keyspace {
                 "quota" => Level::Session,
                 _ => level,

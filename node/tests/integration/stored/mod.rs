@@ -1,5 +1,5 @@
-//! Checks that data in every stored format is read completely. Each fixture has two of the three nodes of a small, old cluster.
-//! See `node/tests/stored/README.md`.
+//! Checks that data in every version of the on-disk format is read completely. Each *fixture* holds the data directories of two of the
+//! three nodes of a small cluster, as an earlier version of Hansa wrote them. See `node/tests/stored/README.md`.
 
 mod cluster;
 mod evicted;
@@ -25,7 +25,8 @@ const STORED: [(u8, Engine); 5] = [
     (4, Engine::Fjall),
 ];
 
-/// From format 2 on, the configuration has this keyspace, which the topology file lacks.
+/// A keyspace that was added to the running cluster in the fixtures of format 2 and later. The nodes' stored metadata lists it, but the
+/// topology file does not.
 const ADDED: &str = "added";
 
 /// A file of the fixture.

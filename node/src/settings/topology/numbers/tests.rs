@@ -1,4 +1,5 @@
-//! Reuse of node numbers, on a cluster whose rebalancing ends before the next change.
+//! Tests of giving the numeric IDs (*numbers*) of removed nodes to new nodes, which is possible from version 3 of the on-disk format
+//! (*format 3*) on. In these tests, each rebalancing ends before the next topology change.
 
 use std::sync::Arc;
 
@@ -56,7 +57,7 @@ fn left(names: &Names, count: usize, reuse: &Reuse) -> Names {
     applied(names, &values, reuse)
 }
 
-/// A cluster whose next node reuses a number, if `eu` has one that is free.
+/// A cluster in which `NODES_BEFORE_REUSE` nodes have joined the region `eu` and left again, which is enough for reuse to begin.
 fn after_many_joins(reuse: &Reuse) -> Names {
     let many = joined(&founded(), "eu", NODES_BEFORE_REUSE, reuse);
     left(&many, NODES_BEFORE_REUSE, reuse)
@@ -125,7 +126,7 @@ fn both_sides_of_a_handshake_detect_a_node_whose_number_was_reused() {
     assert_eq!([stale.node("x0"), current.node("x0")], [Some(x0); 2]);
     assert!(stale.has_superseded_side(x0, &current, "a"));
     assert!(current.has_superseded_side(a, &stale, "x0"));
-    // A member that merely lags can still connect.
+    // Nodes `a` and `b` still hold their numbers, so they can connect although one of them has an outdated topology.
     assert!(!stale.has_superseded_side(a, &current, "b"));
     assert!(!current.has_superseded_side(a, &stale, "b"));
 }
@@ -141,7 +142,7 @@ fn retry_may_name_an_unknown_node_once_node_numbers_are_reused() {
 }
 
 #[test]
-fn shortage_is_reported_early_before_format_3_and_then_by_region() {
+fn number_shortage_warning_comes_earlier_before_format_3_and_names_a_region_from_format_3_on() {
     let old = Reuse::default();
     let churn = |names: &Names| left(&joined(names, "eu", 225, &old), 225, &old);
     let names = churn(&churn(&founded()));

@@ -20,7 +20,7 @@ const FILE: &str = r#"cluster_id = "c"
         { name = "d", peer_address = "d:1", client_address = "d:2" }] }]
     keyspaces = [{ name = "carts", type = "register", replicas = 3 }]"#;
 
-/// The file in which the nodes, in their order, have the zones with these one-letter names.
+/// Returns `FILE` with one letter of `zones` as the zone of each node. For example, `xyxz` puts the nodes `a` and `c` in zone `x`.
 fn zoned(zones: &str) -> TopologySpec {
     let assign = |(node, zone): (char, char)| format!("nodes.{node}.zone={zone}");
     let set: Vec<String> = "abcd".chars().zip(zones.chars()).map(assign).collect();
@@ -52,7 +52,7 @@ fn applied(names: &Names, wanted: &TopologySpec) -> Names {
 }
 
 #[test]
-fn the_zones_of_a_file_reach_the_core_and_survive_printing() {
+fn zones_in_a_file_group_the_nodes_and_survive_printing_and_parsing() {
     let file = zoned("xyxz");
     let text = file.to_text().unwrap();
     assert_eq!(TopologySpec::from_text("t".as_ref(), &text).unwrap(), file);
@@ -81,7 +81,7 @@ fn a_region_has_valid_zones_for_all_nodes_or_for_none() {
 }
 
 #[test]
-fn stored_data_fits_a_file_only_if_the_same_nodes_share_zones() {
+fn editing_zones_in_the_file_needs_a_new_cluster_unless_the_same_nodes_share_zones() {
     for (old, new, expected) in [
         ("", "xxxx", Procedure::Restart),
         ("xyxz", "pqpr", Procedure::Restart),
@@ -97,7 +97,7 @@ fn stored_data_fits_a_file_only_if_the_same_nodes_share_zones() {
 }
 
 #[test]
-fn the_first_zones_are_rejected_before_format_3() {
+fn adding_zones_to_a_cluster_requires_stored_format_3() {
     let names = zoned("").names().unwrap();
     let error = names
         .applying(&zoned("xxxx"), &[], 0, &Reuse::default())

@@ -1,4 +1,4 @@
-//! Reads the journals of a closed `fjall` database without the engine.
+//! Reads the journals (write-ahead logs) of a closed `fjall` database without the engine.
 //!
 //! The engine truncates every journal at its first unreadable entry and then continues, which destroys the intact batches after that
 //! entry. The journals are therefore checked first. The engine defines the format in its `journal::entry` and `journal::batch_reader`
@@ -101,8 +101,8 @@ fn may_be_power_loss(journal: &[u8], at: usize) -> bool {
     !was_synced && (has_hole || !(is_followed || journal.ends_with(TRAILER)))
 }
 
-/// Drops the last batch of the newest journal if it is torn, and returns whether it was. The engine does that itself if the end of the
-/// batch is missing, but fails if only an earlier part is missing.
+/// Drops the last batch of the newest journal if it is torn, and returns whether it was. The engine drops such a batch itself if its end is
+/// missing, but fails to open if the end is present and an earlier part is missing.
 ///
 /// # Errors
 /// [`StoreError::Broken`] if the journal is damaged.

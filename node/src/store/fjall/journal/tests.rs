@@ -39,7 +39,7 @@ fn noise(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn engine_journals_are_intact_with_and_without_compression() {
+fn journals_written_by_the_engine_parse_as_intact_with_and_without_compression() {
     let (long, text) = (noise(10_000), "ten thousand ".repeat(1000));
     let values: [&[u8]; 4] = [b"short", &long, text.as_bytes(), b""];
     for compression in [CompressionType::None, CompressionType::Lz4] {
@@ -99,7 +99,8 @@ fn a_complete_batch_with_changed_bytes_is_damaged() {
     assert_eq!(fs::read(&path).unwrap(), flipped, "nothing was changed");
 }
 
-/// Also checks that writes after the journal was emptied count as newer than the existing records when the journal is replayed.
+/// Closing the store must empty a long journal without losing a record. Writes that are made afterwards must still override the existing
+/// records when the next startup replays the journal.
 #[test]
 fn a_long_journal_is_emptied_when_the_store_closes() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,9 @@
-//! Delivers several changes of one partition key in one pull.
+//! Lets a change stream consumer deliver several changes of one partition key in one *pull*, a worker's request for changes.
 //!
-//! The oldest open change of a key is its *head*. A *follower* is a later change of the key that is delivered together with
-//! the head. A follower's answer takes effect only when all earlier changes of the key are done. If an earlier change fails
-//! or is released instead, the follower is *recalled*: it is delivered again later, and has not used a try.
+//! A change is *open* if it has been read from the stream and is not done yet. The oldest open change of a key is its *head*. A *follower*
+//! is a later change of the key that is delivered together with the head. The worker's acknowledgement of a follower takes effect only when
+//! all earlier changes of the key are done. If an earlier change fails instead, or its delivery is undone because it reached no worker, the
+//! follower is *recalled*: it is delivered again later, and the recalled delivery does not count as an attempt.
 //!
 //! For example, a worker receives changes 1, 2 and 3 of a key, and reports that 2 failed and the others are done. Change 1
 //! is done. Change 2 is retried, and change 3 is delivered again after it. The last change that a worker processes is
@@ -18,12 +19,12 @@ use crate::mutant::{DiskMutant, DiskRules};
 /// The state of a change whose last delivery was as a follower.
 #[derive(Debug)]
 pub(super) enum Follower {
-    /// The change must be acknowledged by this time.
+    /// The change was delivered, and must be acknowledged by this time.
     Out(Duration),
     Done,
     /// The change failed for this reason, and is due again at this time.
     Failed(Duration, String),
-    /// The delivery no longer counts, whatever its answer is.
+    /// The change will be delivered again, and the worker's acknowledgement of the last delivery is ignored.
     Recalled,
 }
 
@@ -45,7 +46,7 @@ impl Window {
             })
     }
 
-    /// Recalls the followers of this change's key that come after it.
+    /// Recalls the followers that have the same key as the change `number` and come after that change.
     pub(super) fn recall_after(&mut self, number: u64) {
         if DiskRules::of_process().broken(DiskMutant::FollowerNotRecalled) {
             return;

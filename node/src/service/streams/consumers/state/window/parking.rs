@@ -1,4 +1,6 @@
-//! Parking: the open changes of failing keys are copied into a snapshot, so that the slice's position can move past them.
+//! *Parking* lets a change stream consumer move past keys whose changes keep failing, by copying their open changes into a stored
+//! *snapshot*. A change is *open* if it has been read from the stream and is not done yet. A *slice* is the subset of a keyspace's shards
+//! that one node reads for the consumer, and its *position* is its saved cursor in the stream.
 //!
 //! A node that takes over the slice delivers the snapshot first, and then the changes after the position. To keep each key in
 //! order, every later change of a parked key must be in the snapshot or after the position. So when a parked change is finished,
@@ -32,7 +34,7 @@ pub(crate) struct Parking {
 pub(crate) enum Obstacle {
     /// The change with this number belongs to a failing key.
     Failing(u64),
-    /// The snapshot contains a finished change.
+    /// The snapshot is outdated, because one of its changes has been finished since it was parked.
     Outdated,
 }
 
@@ -42,13 +44,13 @@ impl Window {
         self.read.parked.as_ref().filter(|_| !self.is_restored)
     }
 
-    /// Adds the changes of the snapshot that an earlier holder of the slice wrote.
+    /// Adds the changes of the snapshot that was written by a node that read this slice earlier.
     pub(crate) fn restore(&mut self, changes: Vec<v1::Change>) {
         let oldest_ms = self.read.parked.as_ref().map_or(0, |it| it.oldest_ms);
         for change in changes {
             let written_ms = match change.kind() {
-                // A change from the listing of existing rows may have been written long before the consumer started, so use the
-                // snapshot's time instead of the row's timestamp.
+                // A change of kind `Row` comes from the initial scan of existing rows, and may have been written long before the consumer
+                // started. So use the oldest write time that the snapshot records instead of the row's timestamp.
                 v1::ChangeKind::Row => oldest_ms,
                 _ => Hlc(change.hlc).ms(),
             };

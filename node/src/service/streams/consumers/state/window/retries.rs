@@ -1,4 +1,5 @@
-//! Acknowledgements, retries with backoff, and the decision to make a change a dead letter.
+//! Handles the acknowledgements that workers send to a change stream consumer. A failed change is retried with backoff. If the consumer
+//! limits the attempts, a change whose last attempt fails is set aside as a dead letter.
 
 use std::time::Duration;
 
@@ -26,8 +27,8 @@ impl Window {
         let failed = failed.map(|(pause, why)| (now + pause.unwrap_or(doubled).min(longest), why));
         match (&open.follower, failed) {
             (None, _) => {}
-            // The change was recalled because an earlier change of its key failed or was released, so it will be redelivered. The
-            // worker expects that after reporting a failure, so return `false` only for a success.
+            // This delivery was cancelled, because an earlier change of the same key failed or did not reach a worker. The change will be
+            // delivered again. A worker that reports a failure expects a redelivery anyway, so return `false` only for a success.
             (Some(Follower::Recalled), _) => return failed.is_some(),
             (Some(Follower::Out(_)), None) => {
                 open.follower = Some(Follower::Done);
